@@ -24,6 +24,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from enum import Enum
+from typing import NamedTuple
 
 from attrs import define, evolve, field, frozen
 
@@ -71,42 +72,57 @@ class ServerState:
         )
 
 
+class _HealthPeriod(NamedTuple):
+    """The time during which a server's health has not changed."""
+
+    healthy: bool
+    started_at: float
+
+
 @define
 class HealthTracker:
     """Remembers since when each server has been healthy or unhealthy."""
 
-    _since: dict[str, tuple[bool, float]] = field(factory=dict)
+    _periods: dict[str, _HealthPeriod] = field(factory=dict)
 
     def note(self, health: Mapping[str, bool], *, now: float) -> None:
         """Record which servers are healthy at `now` (seconds), and forget all other servers."""
-        self._since = {
-            name: since
-            if (since := self._since.get(name)) is not None and since[0] == healthy
-            else (healthy, now)
-            for name, healthy in health.items()
-        }
+        periods = {}
+        for name, healthy in health.items():
+            period = self._periods.get(name)
+            if period is None or period.healthy != healthy:
+                period = _HealthPeriod(healthy, now)
+            periods[name] = period
+        self._periods = periods
 
     def healthy(self, name: str) -> bool:
         """Return whether a server was healthy at the last measurement."""
-        return self._since.get(name, (False, 0.0))[0]
+        period = self._periods.get(name)
+        return period is not None and period.healthy
 
     def since(self, name: str) -> float | None:
-        """Return when the server last became healthy or unhealthy; `None`: it is unknown."""
-        known = self._since.get(name)
-        return None if known is None else known[1]
+        """Return when the server last became healthy or unhealthy, if it has been measured."""
+        period = self._periods.get(name)
+        return None if period is None else period.started_at
 
     def stable(self, name: str, *, now: float) -> float:
         """Return for how many seconds a server has been healthy without interruption."""
-        healthy, since = self._since.get(name, (False, now))
-        return now - since if healthy else 0.0
+        return now - self._periods[name].started_at if self.healthy(name) else 0.0
+
+
+class Decision(NamedTuple):
+    """A change of the Raft configuration."""
+
+    members: quorum.lowlevel.Members
+    reason: str
 
 
 def decide(
     members: quorum.lowlevel.Members,
     states: Mapping[str, ServerState],
     config: AutopilotConfig,
-) -> tuple[quorum.lowlevel.Members, str] | None:
-    """Return the next configuration and the reason for it; `None`: no change is needed.
+) -> Decision | None:
+    """Return the next change of the configuration, or `None` if none is needed.
 
     Args:
         members: the committed configuration.
@@ -135,28 +151,30 @@ def without(members: quorum.lowlevel.Members, *names: str) -> quorum.lowlevel.Me
 
 def _remove_departed(
     members: quorum.lowlevel.Members, states: Mapping[str, ServerState]
-) -> tuple[quorum.lowlevel.Members, str] | None:
+) -> Decision | None:
+    """Remove all servers that have left, unless that leaves no healthy majority."""
     departed = [name for name in members.everyone if states[name].status is GossipStatus.LEFT]
     remaining = without(members, *departed)
-    if departed and (
-        remaining.voters == members.voters or _has_healthy_majority(remaining.voters, states)
-    ):
-        return remaining, "; ".join(f"{name} has left: it is removed" for name in departed)
-    return None
+    is_safe = remaining.voters == members.voters or _has_healthy_majority(remaining.voters, states)
+    if not (departed and is_safe):
+        return None
+    return Decision(remaining, "; ".join(f"{name} has left: it is removed" for name in departed))
 
 
 def _remove_learners(
     members: quorum.lowlevel.Members, states: Mapping[str, ServerState], config: AutopilotConfig
-) -> tuple[quorum.lowlevel.Members, str] | None:
+) -> Decision | None:
+    """Remove a learner that gossip has lost."""
     for name in members.learners:
         if config.remove_lost and states[name].status in (GossipStatus.LOST, GossipStatus.UNKNOWN):
-            return without(members, name), f"{name} is lost: the learner is removed"
+            return Decision(without(members, name), f"{name} is lost: the learner is removed")
     return None
 
 
 def _promote(
     members: quorum.lowlevel.Members, states: Mapping[str, ServerState], config: AutopilotConfig
-) -> tuple[quorum.lowlevel.Members, str] | None:
+) -> Decision | None:
+    """Promote a stable learner, in place of a silent voter if there is one."""
     may_replace = config.remove_lost and len(members.voters) >= config.voters_min
     silent_voters = [name for name in members.voters if may_replace and states[name].silent]
     # Failed voters come first.
@@ -164,6 +182,7 @@ def _promote(
     contact_ages = [
         states[name].seconds_since_contact for name in members.voters if not states[name].silent
     ]
+    # A voter that has not answered since the learner became healthy may turn out to be silent.
     stable_min = max([config.stable_seconds, *contact_ages])
     for name in members.learners:
         state = states[name]
@@ -175,17 +194,18 @@ def _promote(
             promoted = without(promoted, silent_voters[0])
             reason = f"{reason} instead of {silent_voters[0]}, which is lost"
         if len(promoted.voters) <= SERVERS_MAX and _has_healthy_majority(promoted.voters, states):
-            return promoted, reason
+            return Decision(promoted, reason)
     return None
 
 
 def _add_learner(
     members: quorum.lowlevel.Members, states: Mapping[str, ServerState]
-) -> tuple[quorum.lowlevel.Members, str] | None:
+) -> Decision | None:
+    """Add an eligible server to the configuration, as a learner."""
     for name in sorted(states):
         if states[name].eligible and name not in members.everyone:
             joined = evolve(members, learners=[*members.learners, name])
-            return joined, f"{name} belongs to this cluster: it becomes a learner"
+            return Decision(joined, f"{name} belongs to this cluster: it becomes a learner")
     return None
 
 

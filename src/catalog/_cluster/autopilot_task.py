@@ -17,6 +17,7 @@ from attrs import Factory, define, evolve
 import quorum
 from catalog._cluster.agent_info import MemberHealth
 from catalog._cluster.autopilot import (
+    Decision,
     GossipStatus,
     HealthTracker,
     ServerState,
@@ -36,13 +37,15 @@ from catalog.errors import QuorumError, Unavailable
 from catalog.limits import SERVERS_MAX
 from quorumkit._errors import reason_of
 from quorumkit._net.addresses import format_address
+from quorumkit._tasks.outage import Outage
 
 T = TypeVar("T")
 
 CHANGE_SECONDS_MAX = 10.0
-"""Limit for a change of the configuration; after it the outcome is reported as unknown."""
+"""The timeout for a change of the configuration, after which its outcome is unknown."""
 TRANSFER_SECONDS_MAX = 5.0
-READY_SECONDS_MAX = 2.0
+"""The timeout for a transfer of leadership."""
+CALL_SECONDS_MAX = 2.0
 """The timeout for a call to another server."""
 QUORUM_LOSS_CHECK_SECONDS = 5.0
 """Interval at which a server looks for a lasting reason why it has no leader."""
@@ -59,13 +62,15 @@ class Autopilot:
     _own_status: AgentStatus
     active: Callable[[], Awaitable[ActiveAutopilotConfig]]
     """Returns the thresholds that are in use."""
-    _tracker: HealthTracker = Factory(HealthTracker)
-    _term: int = 0
-    _begun: float = Factory(trio.current_time)
     _change_lock: trio.Lock = Factory(trio.Lock)
+    _tracker: HealthTracker = Factory(HealthTracker)
+    _tracked_term: int = 0
+    """The term of the measurements in `_tracker`."""
+    _started_at: float = Factory(trio.current_time)
     _leader_lost_at: float | None = None
-    """When this server last lost its leader; `None`: it has not had one."""
-    _logged_dead_voters: set[str] = Factory(set)
+    """When this server last lost its leader, if it ever has."""
+    _voter_outages: dict[str, Outage] = Factory(dict)
+    """The voters that were dead at the last check."""
 
     def __attrs_post_init__(self) -> None:
         self._server.amend_statistics = self._amend_statistics
@@ -75,48 +80,58 @@ class Autopilot:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_leader_changes)
             nursery.start_soon(self._log_quorum_loss)
-            nursery.start_soon(self._ask_why_excluded)
+            nursery.start_soon(self._watch_exclusion)
             await repeat_while_leading(
                 self._server, self._converge, wait_change=self._agents.wait_change
             )
 
     async def _watch_leader_changes(self) -> None:
-        seen = None
+        """Record when the leader is lost, for `outage`."""
+        role_state = None
         with suppress(quorum.Stopped):
             while True:
-                had_leader = seen is not None and seen.leader is not None
-                seen = await self._server.wait_role_change(seen)
-                if had_leader and seen.leader is None:
+                had_leader = role_state is not None and role_state.leader is not None
+                role_state = await self._server.wait_role_change(role_state)
+                if had_leader and role_state.leader is None:
                     self._leader_lost_at = trio.current_time()
 
     async def _log_quorum_loss(self) -> None:
         """Log a reason for a missing leader that only gossip shows: a majority has no data."""
-        last_logged = ""
+        outage = Outage()
         while True:
             with trio.move_on_after(QUORUM_LOSS_CHECK_SECONDS):
                 await self._agents.wait_change()
-            if (problem := self._describe_quorum_loss()) and problem != last_logged:
+            problem = self._describe_quorum_loss()
+            if problem is None:
+                outage.ended()
+            elif outage.failed(problem, trio.current_time()):
                 text = "%(server)s reports that %(reason)s"
                 log_event(
                     ERROR, "autopilot_blocked", text, server=self._server.name, reason=problem
                 )
-            last_logged = problem
 
-    async def _ask_why_excluded(self) -> None:
+    async def _watch_exclusion(self) -> None:
         """While this server has no leader, ask whether there is one that does not admit it.
 
         The leader does not call instead, because then anybody could write to this server's log.
         """
         while True:
             await trio.sleep(QUORUM_LOSS_CHECK_SECONDS)
-            me = self._server.name
-            reason = ""
-            for name in list(self._agents.servers):
-                if self._server.leader is None and not reason and name != me:
-                    reason = await self._call_server(name, AgentStatus.why_excluded, me) or ""
+            reason = await self._ask_why_excluded()
             if reason and reason != self._own_status.last_exclusion:
                 log_event(ERROR, "excluded", "the leader reports that %(reason)s", reason=reason)
             self._own_status.last_exclusion = reason
+
+    async def _ask_why_excluded(self) -> str:
+        """Return the first reason that another server gives for excluding this one, or ""."""
+        me = self._server.name
+        others = [name for name in self._agents.servers if name != me]
+        for name in others:
+            if self._server.leader is not None:
+                break
+            if reason := await self._call_server(name, AgentStatus.why_excluded, me):
+                return reason
+        return ""
 
     # For `catalog._cluster.operator`.
 
@@ -174,7 +189,10 @@ class Autopilot:
             for name, index in statistics.match
             if name in voters and name in self._agents.servers and name not in statistics.diverged
         ]
-        return max(candidates)[1] if candidates else None
+        if not candidates:
+            return None
+        _, name = max(candidates)
+        return name
 
     def peers(self) -> PeersReport:
         """Return the Raft configuration that this server has."""
@@ -187,11 +205,11 @@ class Autopilot:
         return PeersReport(statistics.members_index, peers)
 
     async def health(self) -> HealthReport:
-        """Return the health of all servers, as this one sees it."""
+        """Return the health of all servers, as this server sees it."""
         config = (await self.active()).config
         # A server that is promoted during the measurement has answered as a learner, so it is not
         # counted as a healthy voter yet.
-        measured = {*self._members.voters}
+        measured_voters = set(self._members.voters)
         problems = await self._probe_servers()
         statistics = self._server.statistics()
         members = statistics.members
@@ -201,12 +219,13 @@ class Autopilot:
             if name in members.everyone or self._is_alive(name)  # else it was removed
         )
         healthy = {server.name for server in servers if server.healthy}
-        voting = healthy & measured & {*members.voters}
-        wanted = min(max(config.voters_min, len(members.everyone)), SERVERS_MAX)
+        healthy_voters = healthy & measured_voters & set(members.voters)
+        majority = len(members.voters) // 2 + 1
+        expected_voters = min(max(config.voters_min, len(members.everyone)), SERVERS_MAX)
         return HealthReport(
             healthy=not self._agents.conflicting and healthy.issuperset(members.everyone),
-            failure_tolerance=len(voting) - len(members.voters) // 2 - 1,
-            tolerance_expected=1 if wanted == 2 else (wanted - 1) // 2,
+            failure_tolerance=len(healthy_voters) - majority,
+            tolerance_expected=_expected_tolerance(expected_voters),
             servers=servers,
             conflicting=self._agents.conflicting,
         )
@@ -216,8 +235,11 @@ class Autopilot:
     ) -> ServerHealth:
         now = trio.current_time()
         since = self._tracker.since(name)
-        match = {**dict(statistics.match), self._server.name: statistics.last_index}
+        stable = now - since if since is not None and self._server.is_leader else 0.0
+        match_indexes = {**dict(statistics.match), self._server.name: statistics.last_index}
         contact_times = {**dict(statistics.contacts), self._server.name: now}
+        # Until a server has answered, its contact time is only when the leader began to send.
+        has_answered = bool(match_indexes.get(name))
         if problem and self._is_dead_voter(name):
             problem = _describe_dead_voter(name)
         return ServerHealth(
@@ -228,12 +250,10 @@ class Autopilot:
             voter=statistics.members.is_voter(name),
             learner=name in statistics.members.learners,
             healthy=not problem,
-            stable=0.0 if since is None or not self._server.is_leader else now - since,
-            # Until a server has answered, its contact time is only when the leader began to send,
-            # so it is not reported.
-            contact=now - contact_times[name] if match.get(name) else None,
-            last_index=match.get(name),
-            term=statistics.term if match.get(name) else None,
+            stable=stable,
+            contact=now - contact_times[name] if has_answered else None,
+            last_index=match_indexes.get(name),
+            term=statistics.term if has_answered else None,
             problem=problem,
         )
 
@@ -243,38 +263,41 @@ class Autopilot:
         if self._server.leader is not None:
             since = " that a majority confirms"
         elif self._leader_lost_at is None:
-            since = f" since this one started {now - self._begun:.0f} s ago"
+            since = f" since this one started {now - self._started_at:.0f} s ago"
         else:
             since = f" for {now - self._leader_lost_at:.0f} s"
         voters = self._members.voters
-        loss = self._describe_quorum_loss() or self._own_status.exclusion
         missing = [f"{name} {why}" for name in voters if (why := self._why_cannot_vote(name))]
-        return (
-            f"the servers have had no leader{since}; voters: {', '.join(voters) or 'unknown'}; "
-            f"{', '.join(missing) or 'all of them respond, so they should elect one soon'}"
-            f"{loss and '; '}{loss}"
-        )
+        parts = [
+            f"the servers have had no leader{since}",
+            f"voters: {', '.join(voters) or 'unknown'}",
+            ", ".join(missing) or "all of them respond, so they should elect one soon",
+        ]
+        if diagnosis := self._describe_quorum_loss() or self._own_status.exclusion:
+            parts.append(diagnosis)
+        return "; ".join(parts)
 
     def _amend_statistics(
         self, statistics: quorum.lowlevel.Statistics
     ) -> quorum.lowlevel.Statistics:
         """Add what `quorum.health` needs, and only the autopilot and gossip know."""
-        members = statistics.members
+        lost = statistics.lost
+        if not lost and not statistics.leader:
+            lost = self._majority_without_data(statistics.members)
         return evolve(
             statistics,
             # True even with `SERVERS_MAX` voters, because a learner may replace a lost one.
             promotes_learners=True,
-            lost=statistics.lost
-            or (() if statistics.leader else self._majority_without_data(members)),
+            lost=lost,
             removed=statistics.removed or self._agents.is_foreign(self._agents.me),
         )
 
-    def _describe_quorum_loss(self) -> str:
-        """Return the diagnosis and the remedy if a majority is lost, or ""."""
+    def _describe_quorum_loss(self) -> str | None:
+        """Return the diagnosis and the remedy if a majority has lost its data."""
         from quorum import health  # noqa: PLC0415 - a client agent does not load Raft
 
         lost = self._majority_without_data(self._members)
-        return health.describe_loss(lost) if lost else ""
+        return health.describe_loss(lost) if lost else None
 
     def _majority_without_data(self, members: quorum.lowlevel.Members) -> tuple[str, ...]:
         """Return the voters that are back with empty disks, if the others are not a majority."""
@@ -283,10 +306,11 @@ class Autopilot:
             for name in members.voters
             if self._is_alive(name) and not self._servers[name].metadata.in_raft
         )
-        return empty if members.cluster_id and 2 * len(empty) >= len(members.voters) else ()
+        others_are_majority = 2 * len(empty) < len(members.voters)
+        return empty if members.cluster_id and not others_are_majority else ()
 
     def _why_cannot_vote(self, name: str) -> str:
-        """Return why a voter cannot vote, as gossip shows it; empty: it can."""
+        """Return why a voter cannot vote according to gossip, or an empty string if it can."""
         status = GossipStatus.ALIVE if name == self._server.name else self._gossip_status(name)
         match status:
             case GossipStatus.ALIVE:  # Raft notices a failure some seconds before gossip does
@@ -308,24 +332,27 @@ class Autopilot:
                 decision = decide(self._members, self._server_states(problems, compatible), config)
                 if decision is None:
                     break
-                members, reason = decision
-                removed_names = set(self._members.everyone) - set(members.everyone)
-                removes_lost = any(
-                    self._gossip_status(name) is GossipStatus.LOST for name in removed_names
-                )
-                text = "autopilot: %(change)s"
-                log_event(WARNING if removes_lost else INFO, "autopilot", text, change=reason)
-                await self._change_members(members)
+                self._log_decision(decision)
+                await self._change_members(decision.members)
         self._log_dead_voters()
         return (await self.active()).config.interval
 
+    def _log_decision(self, decision: Decision) -> None:
+        """Log a change before it is made; as a warning if it removes a lost server."""
+        removed = set(self._members.everyone) - set(decision.members.everyone)
+        removes_lost = any(self._gossip_status(name) is GossipStatus.LOST for name in removed)
+        level = WARNING if removes_lost else INFO
+        log_event(level, "autopilot", "autopilot: %(change)s", change=decision.reason)
+
     def _log_dead_voters(self) -> None:
-        """Warn once of each voter's failure, because only an operator can tell if it is final."""
-        dead = set(filter(self._is_dead_voter, self._server.statistics().silent))
-        for name in sorted(dead - self._logged_dead_voters):
-            text = "autopilot: the voter %(peer)s %(reason)s"
-            log_event(WARNING, "voter_dead", text, peer=name, reason=_describe_dead_voter(name))
-        self._logged_dead_voters = dead
+        """Warn of each voter's failure, because only an operator can tell if it is final."""
+        dead = sorted(filter(self._is_dead_voter, self._server.statistics().silent))
+        self._voter_outages = {name: self._voter_outages.get(name, Outage()) for name in dead}
+        for name, outage in self._voter_outages.items():
+            reason = _describe_dead_voter(name)
+            if outage.failed(reason, trio.current_time()):
+                text = "autopilot: the voter %(peer)s %(reason)s"
+                log_event(WARNING, "voter_dead", text, peer=name, reason=reason)
 
     async def _probe_servers(self) -> dict[str, str]:
         """Ask all servers whether they are ready; return the problem of each, or "", by name."""
@@ -336,30 +363,32 @@ class Autopilot:
 
         async def ask(name: str) -> None:
             reason = self._why_cannot_vote(name) or await self._probe_readiness(name)
-            if name in members.voters or reason != health.NO_VOTE:
+            awaits_promotion = reason == health.NO_VOTE and name not in members.voters
+            if not awaits_promotion:
                 problems[name] = reason
 
         async with trio.open_nursery() as nursery:
             for name in problems:
                 nursery.start_soon(ask, name)
-        if self._server.term != self._term:  # a new leader measures again
-            self._term = self._server.term
+        if self._server.term != self._tracked_term:  # a new leader measures again
+            self._tracked_term = self._server.term
             self._tracker = HealthTracker()
         healthy = {name: not problem for name, problem in problems.items()}
         self._tracker.note(healthy, now=trio.current_time())
         return problems
 
     async def _probe_readiness(self, name: str) -> str:
+        """Return why a server is not ready, or an empty string if it is."""
         if name == self._server.name:
             return self._own_status.why_not_ready()
         reason = await self._call_server(name, AgentStatus.ready, name)
         return NO_RESPONSE if reason is None else reason
 
     async def _call_server(self, name: str, method: Method[..., T], *args: object) -> T | None:
-        """Return the answer of another server; `None`: it gives none."""
-        if (known := self._servers.get(name)) is not None:
-            with trio.move_on_after(READY_SECONDS_MAX), suppress(QuorumError):
-                return await self._connections.call(known.address, method, *args)
+        """Call another server; return `None` if it is unknown or does not answer."""
+        if (server := self._servers.get(name)) is not None:
+            with trio.move_on_after(CALL_SECONDS_MAX), suppress(QuorumError):
+                return await self._connections.call(server.address, method, *args)
         return None
 
     async def _compatible_non_voters(self, problems: Mapping[str, str]) -> set[str]:
@@ -368,36 +397,44 @@ class Autopilot:
         Any other would make the cluster refuse the commands that it lacks, even as a learner. It
         never gets the log that would stop it, so it asks for the reason.
         """
-        statistics = self._server.statistics()
-        voters = statistics.members.voters
-        required = set(self._own_status.command_names)
-        compatible: set[str] = set()
-        new = [
+        voters = self._members.voters
+        candidates = [
             name
-            for name, reason in problems.items()
-            if name not in voters and reason != NO_RESPONSE
+            for name, problem in problems.items()
+            if name not in voters and problem != NO_RESPONSE
         ]
-        for name in statistics.other_releases if new else ():
-            if name in voters and (theirs := await self._call_server(name, AgentStatus.commands)):
-                required.intersection_update(theirs)
-        missing_commands = {}
-        for name in filter(self._is_alive, new):
-            if (theirs := await self._call_server(name, AgentStatus.commands)) is None:
+        required = await self._commands_of_all_voters() if candidates else set()
+        compatible: set[str] = set()
+        exclusions: dict[str, str] = {}
+        for name in filter(self._is_alive, candidates):
+            commands = await self._call_server(name, AgentStatus.commands)
+            if commands is None:
                 continue
-            if required.issubset(theirs):
+            if missing := required.difference(commands):
+                reason = _describe_missing_commands(name, missing)
+                exclusions[name] = reason
+                if reason != self._own_status.excluded_servers.get(name):
+                    log_event(ERROR, "commands_missing", "autopilot: %(reason)s", reason=reason)
+            else:
                 compatible.add(name)
-                continue
-            text = missing_commands[name] = _describe_missing_commands(
-                name, required.difference(theirs)
-            )
-            if text != self._own_status.lacking.get(name):
-                log_event(ERROR, "commands_missing", "autopilot: %(reason)s", reason=text)
-        self._own_status.lacking = missing_commands
+        self._own_status.excluded_servers = exclusions
         return compatible
+
+    async def _commands_of_all_voters(self) -> set[str]:
+        """Return the commands that all voters have. Only voters of other releases are asked."""
+        statistics = self._server.statistics()
+        common = set(self._own_status.command_names)
+        for name in statistics.other_releases:
+            if name not in statistics.members.voters:
+                continue
+            if commands := await self._call_server(name, AgentStatus.commands):
+                common.intersection_update(commands)
+        return common
 
     def _server_states(
         self, problems: Mapping[str, str], compatible: set[str]
     ) -> dict[str, ServerState]:
+        """Combine the views of gossip, Raft and the health probes, as input for `decide`."""
         now = trio.current_time()
         tracker = self._tracker
         statistics = self._server.statistics()
@@ -420,19 +457,19 @@ class Autopilot:
         """The servers of this data centre, including failed ones."""
         datacenter = self._agents.me.metadata.datacenter
         return {
-            name: known
-            for name, known in self._agents.present.items()
-            if known.server and known.metadata.datacenter == datacenter
+            name: agent
+            for name, agent in self._agents.present.items()
+            if agent.server and agent.metadata.datacenter == datacenter
         }
 
     def _gossip_status(self, name: str) -> GossipStatus:
-        known = self._servers.get(name)
-        if known is None:
+        agent = self._servers.get(name)
+        if agent is None:
             return GossipStatus.UNKNOWN
-        if known.health is MemberHealth.LEFT:
+        if agent.health is MemberHealth.LEFT:
             return GossipStatus.LEFT
-        ours = known.metadata.in_raft and not self._agents.is_foreign(known)
-        return GossipStatus.ALIVE if known.alive and ours else GossipStatus.LOST
+        has_our_data = agent.metadata.in_raft and not self._agents.is_foreign(agent)
+        return GossipStatus.ALIVE if agent.alive and has_our_data else GossipStatus.LOST
 
     def _is_alive(self, name: str) -> bool:
         return name in self._servers and self._servers[name].alive
@@ -443,8 +480,8 @@ class Autopilot:
         )
 
     def _address(self, name: str) -> str:
-        known = self._agents.known.get(name)
-        return "" if known is None else format_address(known.address)
+        agent = self._agents.known.get(name)
+        return "" if agent is None else format_address(agent.address)
 
     # Changing the configuration.
 
@@ -464,6 +501,11 @@ class Autopilot:
             raise quorum.Indeterminate(
                 f"the change of servers was not confirmed within {CHANGE_SECONDS_MAX:g} s"
             ) from None
+
+
+def _expected_tolerance(voters: int) -> int:
+    """See `HealthReport.tolerance_expected`, which explains the case of two voters."""
+    return 1 if voters == 2 else (voters - 1) // 2
 
 
 def _describe_dead_voter(name: str) -> str:

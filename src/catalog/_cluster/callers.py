@@ -67,9 +67,14 @@ class Need:
 
     def __str__(self) -> str:
         name = json.dumps(self.name, ensure_ascii=False)
-        about = f" on the whole prefix {name}" if self.below else f" on {name}" if self.name else ""
-        why = " (the default for a method without @needs)" if self.is_default else ""
-        return f"'{self.resource}:{self.access.value}'{about}{why}"
+        text = f"'{self.resource}:{self.access.value}'"
+        if self.below:
+            text += f" on the whole prefix {name}"
+        elif self.name:
+            text += f" on {name}"
+        if self.is_default:
+            text += " (the default for a method without @needs)"
+        return text
 
 
 MANAGE: Final = Need("acl", WRITE)
@@ -100,18 +105,14 @@ def needs(*wanted: Need | NeedsOf) -> Callable[[F], F]:
     accepted. An overriding method does not inherit the declaration.
     """
     fixed = [need for need in wanted if isinstance(need, Need)]
-    functions = [
-        (needs_of, list(inspect.signature(needs_of).parameters)[1:])
-        for needs_of in wanted
-        if not isinstance(needs_of, Need)
-    ]
+    functions = [(need, _argument_names(need)) for need in wanted if not isinstance(need, Need)]
 
     def of_call(owner: object, arguments: Mapping[str, Any]) -> list[Need]:
-        found = list(fixed)
+        required = list(fixed)
         for function, names in functions:
             result = function(owner, **{name: arguments[name] for name in names})
-            found += [result] if isinstance(result, Need) else result
-        return found
+            required += [result] if isinstance(result, Need) else result
+        return required
 
     def declare(method: F) -> F:
         named = {name for _, names in functions for name in names}
@@ -126,6 +127,11 @@ def needs(*wanted: Need | NeedsOf) -> Callable[[F], F]:
     return declare
 
 
+def _argument_names(function: NeedsOf) -> list[str]:
+    """Return the names of a function's parameters after `self`."""
+    return list(inspect.signature(function).parameters)[1:]
+
+
 def needs_of(method: Callable[..., Any], owner: object, arguments: Mapping[str, Any]) -> list[Need]:
     """Return the permissions for a call of one of the owner's methods, with all its arguments."""
     if (of_call := getattr(method, "needs", None)) is not None:
@@ -136,8 +142,8 @@ def needs_of(method: Callable[..., Any], owner: object, arguments: Mapping[str, 
 
 def _is_built_in(method: Callable[..., Any], owner: object) -> bool:
     """Return whether one of our own parts defines or inherits a method, and not the application."""
-    ours = (kind for kind in type(owner).__mro__ if kind.__module__.startswith("catalog."))
-    is_ours = any(getattr(kind, method.__name__, None) is method for kind in ours)
+    our_classes = (cls for cls in type(owner).__mro__ if cls.__module__.startswith("catalog."))
+    is_ours = any(getattr(cls, method.__name__, None) is method for cls in our_classes)
     return is_ours or getattr(owner, "is_built_in", False)
 
 

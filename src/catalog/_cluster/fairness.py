@@ -1,10 +1,11 @@
-"""Turns: a limit on client work per iteration of the event loop.
+"""Fair scheduling: a limit on the client work in each iteration of the event loop.
 
 trio runs every ready task before it polls timers and sockets again. If one change wakes 5,000
 readers, Raft and gossip wait behind all of them, and the leader loses its followers. Tasks that
 serve clients therefore take turns, while Raft and gossip bypass the queue.
 
-Rounds shrink while they are slow, so that this also holds for a process that is short of CPU time.
+Turns are granted in *rounds*, between which the event loop polls. Rounds shrink while they are
+slow, so that Raft also keeps up in a process that is short of CPU time.
 """
 
 from __future__ import annotations
@@ -25,7 +26,9 @@ class Turns:
     """A queue in one event loop. Its turns are given in the order of arrival."""
 
     def __init__(self) -> None:
-        self._remaining = self._round_size = TURNS_MAX
+        self._round_size = TURNS_MAX
+        self._remaining = TURNS_MAX
+        """The turns that are left in the current round."""
         self._waiters = trio.lowlevel.ParkingLot()
 
     async def take(self) -> None:
@@ -36,23 +39,30 @@ class Turns:
             await self._waiters.park()
 
     def wake_in_batches(self, tasks: trio.lowlevel.ParkingLot) -> None:
-        """Put waiting tasks at the end of the line, and give out the turns that are left."""
+        """Move parked tasks to the end of this queue, so that each wakes in its turn."""
         tasks.repark_all(self._waiters)
-        self._consume(len(self._waiters.unpark(count=self._remaining)))
+        self._wake_waiters()
+
+    def _wake_waiters(self) -> None:
+        woken = self._waiters.unpark(count=self._remaining)
+        self._consume(len(woken))
 
     def _consume(self, count: int) -> None:
-        """Count turns. The next round is ordered early, so that a steady load rarely waits."""
-        before, self._remaining = self._remaining, self._remaining - count
-        if self._remaining <= self._round_size // 2 < before:
+        """Use up turns. Schedule the next round halfway, so that a steady load rarely waits."""
+        half = self._round_size // 2
+        was_above_half = self._remaining > half
+        self._remaining -= count
+        if was_above_half and self._remaining <= half:
             trio.lowlevel.current_trio_token().run_sync_soon(self._next_round, trio.current_time())
 
-    def _next_round(self, ordered_at: float) -> None:
-        if trio.current_time() - ordered_at > SLOW_ROUND_SECONDS:
+    def _next_round(self, scheduled_at: float) -> None:
+        """Begin a round, and adapt its size to the time that the event loop took to get here."""
+        if trio.current_time() - scheduled_at > SLOW_ROUND_SECONDS:
             self._round_size = max(TURNS_MIN, self._round_size // 2)
         else:
             self._round_size = min(TURNS_MAX, self._round_size + 1)
         self._remaining = self._round_size
-        self._consume(len(self._waiters.unpark(count=self._remaining)))
+        self._wake_waiters()
 
 
 _TURNS: Final = trio.lowlevel.RunVar[Turns]("turns")
@@ -63,7 +73,8 @@ def current_turns() -> Turns:
     try:
         return _TURNS.get()
     except LookupError:
-        _TURNS.set(turns := Turns())
+        turns = Turns()
+        _TURNS.set(turns)
         return turns
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from logging import INFO, WARNING
+from random import Random
 from typing import Final
 
 import trio
@@ -17,11 +18,14 @@ from catalog._cluster.rpc.connections import Connections
 from catalog._cluster.rpc.identity import OtherCluster
 from catalog._cluster.status import AgentStatus
 from catalog.errors import QuorumError, StartError
+from quorumkit._tasks.backoff import pauses
 from quorumkit._tasks.outage import Outage
 from rumor import resolve, seed_text
 
-RETRY_SECONDS: Final = 0.25
-"""Pause between two attempts."""
+RETRY_SECONDS: Final = (0.1, 0.25)
+"""The first and the longest pause between two attempts to join."""
+ASK_INTERVAL_SECONDS: Final = 0.25
+"""The shortest time between two requests for the cluster ID; see `InboundGossipFilter`."""
 ANSWER_SECONDS: Final = 1.0
 """The timeout for asking an agent to which data centre it belongs."""
 ASKED_MAX: Final = 2
@@ -37,51 +41,55 @@ async def join_cluster(
     connections: Connections,
     discover: rumor.Discovery | None = None,
     *,
-    was_member: bool = False,
+    was_member: bool,
+    random: Random,
 ) -> bool:
-    """Join through the addresses in `config.join`.
+    """Join through the addresses in `config.join`, which are resolved at each attempt.
 
-    All of them are resolved at each attempt. The agent is a member as soon as one other agent has
-    answered, or has joined this one: servers that start together may each name another one that
-    does not run yet. An agent that `was_member` before its restart needs no answer.
+    An agent that is serverless, or that `was_member` before its restart, makes one attempt and then
+    starts alone. The others may start later, and gossip keeps trying to reach them.
 
     Returns:
         False if the agent is alone although its seeds name others.
 
     Raises:
-        StartError: none answered within `config.retry_join` seconds, or the agents there belong to
-            another data centre.
+        StartError: no agent answered within `config.retry_join` seconds, or the seeds belong to
+            another cluster or data centre.
 
     """
     seeds: Sequence[rumor.Seed] = config.join if discover is None else (*config.join, discover)
+    may_start_alone = config.serverless or was_member
+    if not may_start_alone:
+        await _join_with_retries(config, gossip, connections, seeds, random)
+        return True
+    problem = await _try_to_join(gossip, seeds, may_be_first=True)
+    if problem is None:
+        return True
+    if not config.serverless:
+        problem = await describe_foreign_seed(config, connections, seeds) or problem
+    log_event(WARNING, "join_problem", "%(reason)s", reason=problem)
+    return False
+
+
+async def _join_with_retries(
+    config: AgentConfig,
+    gossip: rumor.Agent,
+    connections: Connections,
+    seeds: Sequence[rumor.Seed],
+    random: Random,
+) -> None:
+    """Try to join for `config.retry_join` seconds, and then raise `StartError`."""
     deadline = trio.current_time() + config.retry_join
     outage = Outage()
-    while True:
-        try:
-            answered = await gossip.join(seeds)
-        except rumor.JoinFailed as error:
-            problem = str(error)
-        else:
-            if answered or not seeds or config.server or config.serverless or was_member:
-                return True  # if it has reached only itself, it waits for the others to join it
-            problem = "it leads only to this agent itself"
-        if len(gossip.members) > 1:
-            return True
-        if config.serverless:
-            # The others may start later; gossip tries them again.
-            log_event(WARNING, "join_problem", "%(reason)s", reason=problem)
-            return False
-        text = await other_cluster(config, connections, seeds)
-        if was_member:
-            log_event(WARNING, "join_problem", "%(reason)s", reason=text or problem)
-            return False
-        if text:
-            raise StartError(text)
+    retry_delays = pauses(*RETRY_SECONDS, random)
+    while (problem := await _try_to_join(gossip, seeds, may_be_first=config.server)) is not None:
+        if mismatch := await describe_foreign_seed(config, connections, seeds):
+            raise StartError(mismatch)
         where = ", ".join(map(seed_text, seeds))
-        # Check again, because another agent may have joined this one meanwhile.
-        if trio.current_time() >= deadline and len(gossip.members) == 1:
+        is_alone = len(gossip.members) == 1  # another agent may have joined this one meanwhile
+        if is_alone and trio.current_time() >= deadline:
             raise StartError(
-                f"no agent answers at {where}: start an agent there first, and see that its "
+                f"no agent answers at {where}: start an agent there first, and check that its "
                 f"cluster is {config.cluster!r} and its data centre {config.datacenter!r}, and "
                 f"that both have the same secret, if any ({problem})"
             )
@@ -91,7 +99,27 @@ async def join_cluster(
                 "trying again (%(error)s)"
             )
             log_event(INFO, "join_waits", text, seeds=where, error=problem)
-        await trio.sleep(RETRY_SECONDS)
+        await trio.sleep(next(retry_delays))
+
+
+async def _try_to_join(
+    gossip: rumor.Agent, seeds: Sequence[rumor.Seed], *, may_be_first: bool
+) -> str | None:
+    """Make one attempt to join, and return the reason if it fails.
+
+    It also succeeds if another agent has joined this one, because servers that start together may
+    each name one that is not running yet. If an agent that `may_be_first` reaches only itself, it
+    waits for the others to join it.
+    """
+    try:
+        answered = await gossip.join(seeds)
+    except rumor.JoinFailed as error:
+        problem = str(error)
+    else:
+        if answered or not seeds or may_be_first:
+            return None
+        problem = "the address leads only to this agent itself"
+    return problem if len(gossip.members) == 1 else None
 
 
 class InboundGossipFilter:
@@ -108,54 +136,63 @@ class InboundGossipFilter:
         """Returns true while calls are accepted anyway, as in bootstrap mode without data."""
         self._gossip = gossip
         self._agents = agents
-        self._first_contact_event = trio.Event()
+        self._was_called = trio.Event()
         gossip.filter_inbound(self._accepts_inbound)
 
     def _accepts_inbound(self) -> bool:
-        self._first_contact_event.set()
+        self._was_called.set()
         return self.awaits_former_cluster()
 
     async def run(self) -> None:
-        """Ask the fellow members after each call, until the ID is known."""
+        """After each inbound call, ask the known members for the cluster ID, until it is known."""
         agents = self._agents
         while not agents.identity.id:
-            await self._first_contact_event.wait()
-            self._first_contact_event = trio.Event()
+            await self._was_called.wait()
+            self._was_called = trio.Event()
             others = [
                 agent for agent in agents.known.values() if agent.alive and agent is not agents.me
             ]
             asked = [agent for agent in others if agent.server] or others
             with trio.move_on_after(ANSWER_SECONDS), suppress(rumor.JoinFailed, rumor.AgentClosed):
                 await self._gossip.rejoin({agent.name: agent.address for agent in asked})
-            await trio.sleep(RETRY_SECONDS)
+            await trio.sleep(ASK_INTERVAL_SECONDS)
 
 
-async def other_cluster(
+async def describe_foreign_seed(
     config: AgentConfig, connections: Connections, seeds: Sequence[rumor.Seed]
-) -> str:
-    """Return an error text if a seed belongs to another cluster or data centre, or else ""."""
+) -> str | None:
+    """Return an error message if a seed belongs to another cluster or data centre."""
     for seed in seeds:
         try:
-            addresses = await resolve(seed)
-        except OSError:
-            continue
-        for address in addresses[:ASKED_MAX]:
-            try:
-                with trio.fail_after(ANSWER_SECONDS):
-                    info = await connections.call(address, AgentStatus.info)
-            except (QuorumError, trio.TooSlowError) as error:
-                if isinstance(error.__cause__, OtherCluster):
-                    return (
-                        f"the agent at {seed_text(seed)} is not joined: {error.__cause__}. Check "
-                        f"with `catalog operator peers` which cluster is the current one. To move "
-                        f"an agent there, stop it, move its data_dir aside, and start it with a "
-                        f"member of that cluster in `join`. {OTHER_DATACENTERS}"
-                    )
-                continue  # no agent runs there, or it refuses this one
-            if info.datacenter != config.datacenter:
-                return (
-                    f"the agent at {seed_text(seed)} belongs to data centre {info.datacenter!r}, "
-                    f"this one to {config.datacenter!r}. {OTHER_DATACENTERS}"
-                )
-            break
-    return ""
+            datacenter = await _ask_datacenter(connections, seed)
+        except OtherCluster as error:
+            return (
+                f"the agent at {seed_text(seed)} cannot be joined: {error}. Check "
+                f"with `catalog operator peers` which cluster is the current one. To move "
+                f"an agent there, stop it, move its data_dir aside, and start it with a "
+                f"member of that cluster in `join`. {OTHER_DATACENTERS}"
+            )
+        if datacenter is not None and datacenter != config.datacenter:
+            return (
+                f"the agent at {seed_text(seed)} belongs to data centre {datacenter!r}, "
+                f"this one to {config.datacenter!r}. {OTHER_DATACENTERS}"
+            )
+    return None
+
+
+async def _ask_datacenter(connections: Connections, seed: rumor.Seed) -> str | None:
+    """Return the data centre of the agent at a seed, if it answers; or raise `OtherCluster`."""
+    try:
+        addresses = await resolve(seed)
+    except OSError:
+        return None
+    for address in addresses[:ASKED_MAX]:
+        try:
+            with trio.fail_after(ANSWER_SECONDS):
+                info = await connections.call(address, AgentStatus.info)
+        except (QuorumError, trio.TooSlowError) as error:
+            if isinstance(error.__cause__, OtherCluster):
+                raise error.__cause__ from None
+            continue  # no agent runs there, or it refuses this one
+        return info.datacenter
+    return None

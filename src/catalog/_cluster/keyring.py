@@ -62,6 +62,7 @@ class StoredKeyring(rumor.Keyring):
         self._file = file
         self._setting = setting
         self._is_loaded = False
+        """False while the base class installs the initial keys, which need not be written."""
         super().__init__(primary, *others)
         self._is_loaded = True
 
@@ -84,6 +85,10 @@ class StoredKeyring(rumor.Keyring):
             self._write(self.primary, tuple(held for held in self.keys if held != key))
         super().remove(key)
 
+    def save(self) -> None:
+        """Write the current keys."""
+        self._write(self.primary, self.keys)
+
     def _write(self, primary: bytes, keys: tuple[bytes, ...]) -> None:
         others = [key for key in keys if key != primary]
         texts = tuple(base64.b64encode(key).decode() for key in (primary, *others))
@@ -97,43 +102,56 @@ class StoredKeyring(rumor.Keyring):
 
 
 def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | None:
-    """Return the keys of an agent, or those between data centres; `None`: gossip is not encrypted.
+    """Return the keys of the LAN or WAN pool, or `None` if its gossip is not encrypted.
 
     Raises:
         StartError: the file is corrupt or cannot be read.
 
     """
-    text = config.encrypt_wan if wan else config.encrypt
-    encrypt = None if text is None else base64.b64decode(text)
+    setting = config.encrypt_wan if wan else config.encrypt
+    key = None if setting is None else base64.b64decode(setting)
     try:
         if secret := config.read_secret():
             from quorumkit._tls.secret_keys import derive_keys  # noqa: PLC0415 - it needs an extra
 
             return rumor.Keyring(*derive_keys(secret, "WAN gossip" if wan else "gossip"))
         if config.data_dir is None:
-            return None if encrypt is None else rumor.Keyring(encrypt)
-        name = FILE_WAN if wan else FILE
+            return None if key is None else rumor.Keyring(key)
         remedy = "restore it, or move it aside"
-        file = SavedFile(config.data_dir, name, SavedKeys, remedy)
-        setting = "" if encrypt is None else rumor.Keyring.fingerprint(encrypt)
-        saved = file.load()
-        stored_setting, keys = ("", ()) if saved is None else (saved.encrypt, saved.decoded())
-        if encrypt is not None and setting != stored_setting:
-            if keys and encrypt != keys[0]:
-                text = "%(node)s: encrypt was changed; it is used instead of %(file)s"
-                log_event(WARNING, "key_changed", text, node=config.name, file=str(file))
-            if keys and encrypt not in keys:  # no later setting may bring the old keys back
-                StoredKeyring(file, setting, encrypt).use(encrypt)
-            keys = (encrypt, *keys) if encrypt in keys else (encrypt,)
-        elif encrypt is not None and encrypt not in keys:
+        file = SavedFile(config.data_dir, FILE_WAN if wan else FILE, SavedKeys, remedy)
+        return _load_stored_keyring(file, key, node=config.name)
+    except rumor.ConfigError as error:
+        raise StartError(f"gossip has no keys: {error}") from error
+
+
+def _load_stored_keyring(
+    file: SavedFile[SavedKeys], configured: bytes | None, *, node: str
+) -> StoredKeyring | None:
+    """Combine the saved keys with the configured one, as the module's docstring describes."""
+    fingerprint = "" if configured is None else rumor.Keyring.fingerprint(configured)
+    saved = file.load()
+    if saved is None:
+        return None if configured is None else StoredKeyring(file, fingerprint, configured)
+    keys = saved.decoded()
+
+    setting_has_changed = fingerprint != saved.encrypt
+    if configured is None or not setting_has_changed:
+        if configured is not None and configured not in keys:
             text = (
                 "%(node)s: encrypt is an old key, so the keys in %(file)s are used; set it to the "
                 "current key, or this agent cannot join after losing that file"
             )
-            log_event(WARNING, "key_outdated", text, node=config.name, file=str(file))
-        return StoredKeyring(file, setting, *keys) if keys else None
-    except rumor.ConfigError as error:
-        raise StartError(f"gossip has no keys: {error}") from error
+            log_event(WARNING, "key_outdated", text, node=node, file=str(file))
+        return StoredKeyring(file, fingerprint, *keys)
+
+    if configured != keys[0]:
+        text = "%(node)s: encrypt was changed; it is used instead of %(file)s"
+        log_event(WARNING, "key_changed", text, node=node, file=str(file))
+    if configured in keys:
+        return StoredKeyring(file, fingerprint, configured, *keys)
+    keyring = StoredKeyring(file, fingerprint, configured)
+    keyring.save()  # so that no later setting brings the old keys back
+    return keyring
 
 
 def need_for_keys(_self: object, action: KeyAction) -> Need:
@@ -163,16 +181,7 @@ async def change_keys(
     if action is not KeyAction.LIST and config.read_secret():  # a restart would undo it
         raise ValueError("the gossip keys come from the secret: replace that instead")
     if not force and action not in (KeyAction.LIST, KeyAction.INSTALL):
-        missing = {*await expected()} - gossip.members.keys() if expected else set()
-        missing |= {
-            name for name, member in gossip.members.items() if member.health is rumor.Health.DEAD
-        }
-        if missing:
-            raise Unavailable(
-                f"gossip does not reach {', '.join(sorted(missing))}: they would be locked out, so "
-                f"no key was changed. Wait until `catalog members` shows them alive, or use "
-                f"--force (HTTP: ?force) and set `encrypt` to the new key on those nodes"
-            )
+        await _check_all_reachable(gossip, expected)
     try:
         if action is KeyAction.LIST:
             report = await gossip.keys.list()
@@ -185,10 +194,25 @@ async def change_keys(
         else:
             report = await gossip.keys.rotate(key, force=force)
     except rumor.KeysIncomplete as error:
-        kind = Indeterminate if error.has_begun else Unavailable
-        raise kind(error.reason) from error
+        if error.has_begun:
+            raise Indeterminate(error.reason) from error
+        raise Unavailable(error.reason) from error
     except rumor.ConfigError as error:
         raise ValueError(str(error)) from error
     return KeysReport(
         len(report.held), dict(report.keys), dict(report.primary), tuple(report.silent)
     )
+
+
+async def _check_all_reachable(
+    gossip: rumor.Agent, expected: Callable[[], Awaitable[Iterable[str]]] | None
+) -> None:
+    """Raise `Unavailable` if a member has failed, or if gossip does not know an expected one."""
+    expected_names = set() if expected is None else set(await expected())
+    failed = {name for name, member in gossip.members.items() if member.health is rumor.Health.DEAD}
+    if missing := failed | (expected_names - gossip.members.keys()):
+        raise Unavailable(
+            f"gossip does not reach {', '.join(sorted(missing))}: they would be locked out, so "
+            f"no key was changed. Wait until `catalog members` shows them alive, or use "
+            f"--force (HTTP: ?force) and set `encrypt` to the new key on those nodes"
+        )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from logging import INFO, WARNING
+from random import Random
 from typing import Any, Final
 
 import trio
@@ -13,13 +14,15 @@ import quorum
 from catalog._cluster.log import log_event
 from quorum import ProposalError, QuorumError, Stopped
 from quorum.errors import NotLeader
+from quorumkit._tasks.backoff import pauses
 from quorumkit._tasks.nursery import background_tasks
 
 PAUSE_SECONDS_MIN: Final = 0.001
 """The shortest pause. A pause of only a rounding error would not advance a virtual clock."""
-RETRY_SECONDS: Final = 0.5
-RETRY_SECONDS_MAX: Final = 60.0
-"""The pause after an error. If the error is not an outage, the pause doubles up to the maximum."""
+RETRY_SECONDS_AFTER_OUTAGE: Final = (0.25, 0.5)
+"""The first and the longest pause after the work was interrupted, as by a lost quorum."""
+RETRY_SECONDS_AFTER_ERROR: Final = (1.0, 60.0)
+"""The same after other errors, such as `Refused`. Each such attempt may add a log entry."""
 GRACE_SECONDS: Final = 60.0
 """For this time after its start an agent does not conclude from gossip that a node is gone."""
 
@@ -48,17 +51,18 @@ async def repeat_while_leading(
 
     """
     with suppress(Stopped):
-        seen = await server.wait_role_change()
+        role_state = await server.wait_role_change()
         while True:
             async with background_tasks() as nursery:
-                term = _term_as_leader(seen)
+                term = _term_as_leader(role_state)
                 if term is not None:
                     nursery.start_soon(_repeat, server, work, wait_change)
-                while _term_as_leader(seen) == term:
-                    seen = await server.wait_role_change(seen)
+                while _term_as_leader(role_state) == term:
+                    role_state = await server.wait_role_change(role_state)
 
 
 def _term_as_leader(role_state: Any) -> int | None:
+    """Return the term in which this server leads, if it does."""
     return role_state.term if role_state.role is quorum.Role.LEADER else None
 
 
@@ -70,7 +74,9 @@ async def _repeat(
     """Repeat the work of one term, once the state is current."""
     due = trio.Event()
     is_current = False
-    pause = RETRY_SECONDS
+    random = Random(server.name)  # seeded, so that simulations are deterministic
+    outage_delays = pauses(*RETRY_SECONDS_AFTER_OUTAGE, random)
+    error_delays = pauses(*RETRY_SECONDS_AFTER_ERROR, random)
 
     async def follow_changes() -> None:
         while True:
@@ -87,15 +93,16 @@ async def _repeat(
                     is_current = True
                 check_leader(server)
                 seconds = await work()
-                pause = RETRY_SECONDS
             except (ProposalError, Stopped) as error:
+                seconds = next(outage_delays)
                 text = "the leader's work was interrupted: %(error)s"
                 log_event(INFO, "work_interrupted", text, error=str(error))
-                seconds = RETRY_SECONDS
             except QuorumError as error:
-                # For example `Refused`. Back off, because each attempt may add a log entry.
-                seconds = pause = min(2 * pause, RETRY_SECONDS_MAX)
+                seconds = round(next(error_delays), 1)  # as the log shows it
                 text = "the leader's work failed, and is repeated in %(seconds)g s: %(error)s"
-                log_event(WARNING, "work_failed", text, seconds=pause, error=str(error))
+                log_event(WARNING, "work_failed", text, seconds=seconds, error=str(error))
+            else:
+                outage_delays = pauses(*RETRY_SECONDS_AFTER_OUTAGE, random)
+                error_delays = pauses(*RETRY_SECONDS_AFTER_ERROR, random)
             with trio.move_on_after(max(PAUSE_SECONDS_MIN, seconds)):
                 await due.wait()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from logging import WARNING
+from typing import Final
 
 import trio
 
@@ -17,8 +18,12 @@ from catalog._cluster.log import log_event
 from catalog._cluster.metadata import MEMBER_HEALTH, AgentMetadata, KnownAgent
 from catalog._cluster.rpc.identity import ClusterIdentity
 from catalog.errors import ProtocolError
+from quorumkit._bounded import LogOnce
 from quorumkit._net.addresses import Address
 from quorumkit._net.cluster_ids import split_id
+
+INVALID_MEMBERS_MAX: Final = 1000
+"""The number of members with invalid metadata that are remembered, to log each only once."""
 
 
 class KnownAgents:
@@ -38,11 +43,10 @@ class KnownAgents:
         """True if a live agent or a failed server says that the cluster has access control."""
         self.missed_others = False
         """True if the agent knew of other members at its start, and reached none of them."""
-        self._members: Mapping[str, rumor.Member] = {}
-        """The members that were decoded last."""
         self._gossip = gossip
-        self._invalid_members: dict[str, int] = {}
-        """Members with invalid metadata, with the incarnation that was logged."""
+        self._members: Mapping[str, rumor.Member] = {}
+        """Gossip's members at the time of the last `read`."""
+        self._invalid_members = LogOnce(INVALID_MEMBERS_MAX)
         self._wakeup = trio.Event()
         identity.on_change = self._classify_servers
         self.read()
@@ -73,8 +77,9 @@ class KnownAgents:
         Gossip lists the old address until the suspicion ends, which is too late for an election.
         It reports the new one as a conflict, unless the new process has a lower incarnation.
         """
-        rival = self._gossip.conflicts.get(agent.name)
-        return rival if rival and agent.health is MemberHealth.SUSPECT else agent.address
+        if agent.health is MemberHealth.SUSPECT:
+            return self._gossip.conflicts.get(agent.name, agent.address)
+        return agent.address
 
     def is_foreign(self, agent: KnownAgent) -> bool:
         """Return true for a server with the data of another cluster."""
@@ -101,39 +106,53 @@ class KnownAgents:
         """Update the agents from gossip now."""
         if self._members is self._gossip.members:
             return
-        before, self._members = self._members, self._gossip.members
-        changed = {
-            name: agent for name, agent in self._members.items() if before.get(name) is not agent
+        updates = self._decode_changes(self._members, self._gossip.members)
+        self._members = self._gossip.members
+        if not updates:
+            return
+        self.known = _with_updates(self.known, updates)
+        present_updates = {
+            name: agent if agent and _is_present(agent) else None for name, agent in updates.items()
         }
-        updates = {name: self._decode(agent) for name, agent in changed.items()}
-        if len(before) + sum(name not in before for name in changed) > len(self._members):
-            for name in before.keys() - self._members.keys():  # gossip has forgotten it
-                updates[name] = None
-                self._invalid_members.pop(name, None)
-        updates = {name: agent for name, agent in updates.items() if agent != self.known.get(name)}
-        if updates:
-            self.known = _with_updates(self.known, updates)
-            present = {
-                name: agent if agent and _is_present(agent) else None
-                for name, agent in updates.items()
-            }
-            self.present = _with_updates(self.present, present)
-            if not self.identity.id:
-                # Take only the part of the ID that a recovery keeps; see `recoveries` for the rest.
-                # `split_id` would not do: it removes one suffix, and a forged ID may have two.
-                for agent in sorted(self.known.values(), key=lambda it: (-it.alive, -it.server)):
-                    self.identity.learn(agent.metadata.cluster_id.partition("-")[0])
-            self._classify_servers()
+        self.present = _with_updates(self.present, present_updates)
+        if not self.identity.id:
+            self._learn_cluster_id()
+        self._classify_servers()
+
+    def _decode_changes(
+        self, old: Mapping[str, rumor.Member], new: Mapping[str, rumor.Member]
+    ) -> dict[str, KnownAgent | None]:
+        """Return the agents that have changed; `None` for one that is gone or invalid."""
+        updates = {
+            name: self._decode(member)
+            for name, member in new.items()
+            if old.get(name) is not member
+        }
+        added_count = sum(name not in old for name in updates)
+        has_forgotten_some = len(old) + added_count > len(new)  # faster than comparing the names
+        if has_forgotten_some:
+            updates |= dict.fromkeys(old.keys() - new.keys(), None)
+        return {name: agent for name, agent in updates.items() if agent != self.known.get(name)}
+
+    def _learn_cluster_id(self) -> None:
+        """Adopt the cluster ID that the members publish, preferring live ones and then servers.
+
+        Only the part that a recovery keeps is taken; see `recoveries` for the rest.
+        """
+        agents = sorted(self.known.values(), key=lambda agent: (not agent.alive, not agent.server))
+        for agent in agents:
+            # `split_id` would not do: it removes one suffix, and a forged ID may have two.
+            base_id, _, _ = agent.metadata.cluster_id.partition("-")
+            self.identity.learn(base_id)
 
     def _decode(self, member: rumor.Member) -> KnownAgent | None:
         """Return a member as an agent; `None` if its metadata is invalid."""
         try:
             metadata = AgentMetadata.from_meta(member.meta)
         except ProtocolError as error:
-            if self._invalid_members.get(member.name) != member.incarnation:
+            if self._invalid_members.is_new((member.name, member.incarnation)):
                 text = "ignoring member %(member)r: %(error)s"
                 log_event(WARNING, "member_ignored", text, member=member.name, error=str(error))
-            self._invalid_members[member.name] = member.incarnation
             return None
         return KnownAgent(member.name, member.address, MEMBER_HEALTH[member.health], metadata)
 
@@ -142,7 +161,8 @@ class KnownAgents:
         # Gossip gets only the part of the ID that a recovery keeps. So the old servers stay in the
         # pool, and hear of the recovery.
         if self.identity.id:
-            self._gossip.set_cluster_id(split_id(self.identity.id)[0])
+            base_id, _ = split_id(self.identity.id)
+            self._gossip.set_cluster_id(base_id)
         alive_servers = [agent for agent in self.present.values() if agent.server and agent.alive]
         # Until gossip notices that a server has failed, another agent may have taken over its
         # address. If that agent forwards requests itself, they would go round in circles. So such
@@ -168,6 +188,7 @@ class KnownAgents:
 
 
 def _is_present(agent: KnownAgent) -> bool:
+    """Return whether an agent belongs in `KnownAgents.present`."""
     return agent.server or agent.health is not MemberHealth.LEFT
 
 

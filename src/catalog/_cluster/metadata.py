@@ -65,16 +65,22 @@ class AgentMetadata:
 
     def to_meta(self) -> dict[str, str]:
         """Return the map that gossip sends."""
-        ours = {"role": self.role.value, "dc": self.datacenter}
-        ours |= {"id": self.node_id} if self.node_id else {}
-        ours |= {"raft": self.cluster_id} if self.cluster_id else {}
+        meta = {"role": self.role.value, "dc": self.datacenter}
+        if self.node_id:
+            meta["id"] = self.node_id
+        if self.cluster_id:
+            meta["raft"] = self.cluster_id
         if self.role is Role.SERVER:
-            ours |= {"expect": str(self.bootstrap_expect), "vote": self.voters_digest}
-            ours |= {"agreed": "1"} if self.in_raft else {}
-            ours |= {"wan": self.wan} if self.wan else {}
-            ours |= {"kind": self.kind}
-        ours |= {"acl": "1"} if self.access_control else {}
-        meta = ours | {USER_PREFIX + key: text for key, text in self.meta.items()}
+            meta["expect"] = str(self.bootstrap_expect)
+            meta["vote"] = self.voters_digest
+            if self.in_raft:
+                meta["agreed"] = "1"
+            if self.wan:
+                meta["wan"] = self.wan
+            meta["kind"] = self.kind
+        if self.access_control:
+            meta["acl"] = "1"
+        meta |= {USER_PREFIX + key: text for key, text in self.meta.items()}
         with_version = meta | ({"v": self.version} if self.version else {})
         try:
             encode_meta(with_version)
@@ -152,8 +158,12 @@ class KnownAgent:
 
     def to_member(self) -> Member:
         """Convert this agent to a public `Member`."""
-        data = self.metadata
-        where = format_address(self.address)
         return Member(
-            self.name, where, data.role, data.datacenter, self.health, data.meta, data.node_id
+            name=self.name,
+            address=format_address(self.address),
+            role=self.metadata.role,
+            datacenter=self.metadata.datacenter,
+            health=self.health,
+            meta=self.metadata.meta,
+            node_id=self.metadata.node_id,
         )

@@ -35,35 +35,38 @@ async def spread_recoveries(
 ) -> None:
     """Run until cancelled, but first verify any recovery that gossip has already reported."""
     random = Random(agents.me.name)
-    addresses = _choose(agents, random, tell=False)
+    addresses = _choose(agents, random, include_outdated=False)
     await _call_all(connections, addresses, DIAL_SECONDS_MAX + ROUND_SECONDS)
     task_status.started()
     while True:
         # Servers also call those who are behind, because gossip ignores a recovered server at a
         # new address until the old address counts as failed.
-        if addresses := _choose(agents, random, tell=agents.me.server):
+        if addresses := _choose(agents, random, include_outdated=agents.me.server):
             await _call_all(connections, addresses, ROUND_SECONDS)
             await trio.sleep(ROUND_SECONDS)
         else:
             await agents.wait_change()
 
 
-def _choose(agents: KnownAgents, random: Random, *, tell: bool) -> list[Address]:
-    """Choose live agents with a newer ID, preferably servers; with `tell`, also outdated ones."""
-    ours = agents.identity.id
+def _choose(agents: KnownAgents, random: Random, *, include_outdated: bool) -> list[Address]:
+    """Choose live agents to call: some with a newer ID, and optionally some with an older one."""
+    our_id = agents.identity.id
     present = agents.present.values()
-    others = [agent for agent in present if agent.alive and agent.metadata.cluster_id != ours]
+    others = [agent for agent in present if agent.alive and agent.metadata.cluster_id != our_id]
     random.shuffle(others)  # or agents that never answer would fill every round
-    newer = [agent for agent in others if succeeds(agent.metadata.cluster_id, ours)]
-    older = [agent for agent in others if tell and succeeds(ours, agent.metadata.cluster_id)]
+    newer = [agent for agent in others if succeeds(agent.metadata.cluster_id, our_id)]
     chosen = sorted(newer, key=lambda agent: not agent.server)[:ASKED_MAX]
-    # Old servers must stop soon, but they never publish the new ID, so they have their own quota.
-    chosen += [agent for agent in older if agent.server][:TOLD_MAX]
-    chosen += [agent for agent in older if not agent.server][:TOLD_MAX]
+    if include_outdated:
+        older = [agent for agent in others if succeeds(our_id, agent.metadata.cluster_id)]
+        # Old servers must stop soon, but never publish the new ID, so they have their own quota.
+        chosen += [agent for agent in older if agent.server][:TOLD_MAX]
+        chosen += [agent for agent in older if not agent.server][:TOLD_MAX]
     return [agent.address for agent in chosen]
 
 
 async def _call_all(connections: Connections, addresses: list[Address], seconds: float) -> None:
+    """Call these agents concurrently. Only the handshake matters, which exchanges cluster IDs."""
+
     async def call(address: Address) -> None:
         with trio.move_on_after(seconds), suppress(QuorumError):
             await connections.call(address, AgentStatus.info)

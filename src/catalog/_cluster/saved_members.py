@@ -44,17 +44,19 @@ class SavedMembers:
     """Some other members of this agent's pool; none if it has no data directory."""
 
     def __init__(self, config: AgentConfig) -> None:
-        self._config = config
-        self._file = SavedFile(config.data_dir, FILE, Saved, "move it aside")
         self.addresses: dict[str, rumor.Address] = {}
         self.cluster_id: str = ""
+        self._config = config
+        self._file = SavedFile(config.data_dir, FILE, Saved, "move it aside")
         # An unreadable file is only a lost cache, so start without it.
         with suppress(StartError, ValueError):
-            if (saved := self._file.load()) is not None and saved.pool == config.pool:
-                self.addresses = {
-                    name: parse_address(address) for name, address in saved.addresses.items()
-                }
-                self.cluster_id = saved.cluster_id
+            self._load()
+
+    def _load(self) -> None:
+        saved = self._file.load()
+        if saved is not None and saved.pool == self._config.pool:
+            self.addresses = {name: parse_address(text) for name, text in saved.addresses.items()}
+            self.cluster_id = saved.cluster_id
 
     async def run(
         self,
@@ -66,21 +68,31 @@ class SavedMembers:
         """Call the saved members while alone; then keep the file current until cancelled."""
         await self._rejoin(gossip)
         task_status.started()
-        while self.addresses and len(gossip.members) == 1:
+        while self._should_rejoin(gossip):
             await trio.sleep(REJOIN_SECONDS)
             await self._rejoin(gossip)
-        while self._file.directory is not None:
+        if self._file.directory is not None:
+            await self._keep_saving(agents)
+
+    async def _keep_saving(self, agents: KnownAgents) -> None:
+        """Save the chosen members and the cluster ID whenever they change."""
+        while True:
             agents.read()
-            current = self._choose(agents), agents.identity.id
-            if current == (self.addresses, self.cluster_id):
+            chosen = self._choose(agents)
+            if chosen == self.addresses and agents.identity.id == self.cluster_id:
                 await agents.wait_change()
                 continue
-            self.addresses, self.cluster_id = current
-            addresses = {name: format_address(address) for name, address in self.addresses.items()}
+            self.addresses = chosen
+            self.cluster_id = agents.identity.id
+            addresses = {name: format_address(address) for name, address in chosen.items()}
             await self._file.try_to_save(Saved(self._config.pool, addresses, self.cluster_id))
 
+    def _should_rejoin(self, gossip: rumor.Agent) -> bool:
+        """Return whether this agent is alone, and has saved members to call."""
+        return bool(self.addresses) and len(gossip.members) == 1
+
     async def _rejoin(self, gossip: rumor.Agent) -> None:
-        if self.addresses and len(gossip.members) == 1:
+        if self._should_rejoin(gossip):
             with trio.move_on_after(REJOIN_SECONDS), suppress(rumor.JoinFailed, rumor.AgentClosed):
                 await gossip.rejoin(self.addresses)
 

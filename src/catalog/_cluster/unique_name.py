@@ -38,8 +38,8 @@ class UniqueName:
         rival = self.gossip.conflicts.get(name)
         if rival is not None and await self._is_older(rival):
             raise StartError(
-                f"an agent named {name!r} already runs at {format_address(rival)}; this one ends: "
-                f"give it another name, or stop that one"
+                f"an agent named {name!r} already runs at {format_address(rival)}, so this one "
+                f"stops: give it another name, or stop that one"
             )
 
     async def run(self) -> None:
@@ -63,4 +63,5 @@ class UniqueName:
             return False
         if info.epoch and succeeds(self.connections.identity.id, info.epoch):
             return False  # it is a server from before a recovery
+        # The instance is a random string, which breaks a tie.
         return (info.uptime, info.instance) > (self.status.uptime, self.status.instance)

@@ -1,6 +1,6 @@
-"""Copying values without validation, and validating values on arrival.
+"""When attrs values are validated: on arrival, but not when a command copies them.
 
-A value is validated on construction, and again when it reaches an agent or server in a call.
+A value is validated on construction, and by `validate` when a call brings it to an agent or server.
 Accepted values persist in the log and in snapshots, and must mean the same to every later release,
 however strict its validators. Commands therefore modify values with `evolve_unchecked`.
 """
@@ -25,7 +25,7 @@ def evolve_unchecked(original: T, /, **changes: object) -> T:
     """Copy a frozen attrs value with changes, like `attrs.evolve` but without validation."""
     kind: Any = original.__class__
     copy: T = object.__new__(kind)
-    assign = object.__setattr__.__get__(copy)
+    assign = object.__setattr__.__get__(copy)  # bypasses `frozen`; bound once for speed
     for name in _field_names(kind):
         assign(name, changes[name] if name in changes else getattr(original, name))
     return copy
@@ -42,10 +42,12 @@ def validate(value: Any) -> None:
         parts = [getattr(value, name) for name in names]
     elif isinstance(value, _COLLECTIONS):
         parts = value
+    elif isinstance(value, _MAPPINGS):
+        parts = value.values()
     else:
-        parts = value.values() if isinstance(value, _MAPPINGS) else ()
+        return
     for part in parts:
-        if part.__class__ not in _SCALARS:
+        if part.__class__ not in _SCALARS:  # saves a call for most parts
             validate(part)
 
 

@@ -84,13 +84,19 @@ def test_the_bootstrap_waits_for_missing_servers():
 
     assert a == state
     assert waits is not None
-    assert (False, "a waits for 1 more servers; here are: a, b") == (waits.problem, waits.text)
+    assert (False, "a waits for 1 more servers; found so far: a, b") == (
+        waits.needs_operator,
+        waits.text,
+    )
 
 
 @pytest.mark.parametrize(
     ("others", "says"),
     [
-        ([known(server) for server in fresh("b", "c", "d")], "stop 1 of them, or expect 4 on all"),
+        (
+            [known(server) for server in fresh("b", "c", "d")],
+            "stop 1 of them, or set bootstrap_expect to 4",
+        ),
         ([known(server, 5) for server in fresh("b", "c")], "b expects 5"),
     ],
 )
@@ -102,7 +108,7 @@ def test_a_misconfiguration_is_reported_as_a_problem(others, says):
 
     assert a == state
     assert waits is not None
-    assert waits.problem
+    assert waits.needs_operator
     assert says in waits.text
 
 
@@ -117,11 +123,11 @@ def test_an_existing_cluster_is_joined():
         state, waits = advance(d, expect, [known(d, expect), agreed, down, old], cluster_id="1d-5")
         assert d == state
         assert waits is not None
-        assert (False, ("a",)) == (waits.problem, waits.servers)
+        assert (False, ("a",)) == (waits.needs_operator, waits.servers)
         state, waits = advance(d, expect, [known(d, expect), down, old], cluster_id="1d-5")
         assert d == state
         assert waits is not None
-        assert (True, ()) == (waits.problem, waits.servers)
+        assert (True, ()) == (waits.needs_operator, waits.servers)
 
 
 def test_no_voter_set_is_locked_while_another_set_is_bootstrapping():
@@ -247,7 +253,7 @@ def test_a_server_that_lacks_a_feature_is_not_counted():
 
     for server in (a, c):
         state, waits = advance(server, 3, seen)
-        assert (server, True) == (state, waits.problem)
+        assert (server, True) == (state, waits.needs_operator)
         assert "start all servers with the same class" in waits.text
 
     seen.append(known(d))

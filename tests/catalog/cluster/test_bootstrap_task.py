@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from catalog._cluster.bootstrap import BootstrapState
-from catalog._cluster.bootstrap_task import CALL_SECONDS, contact_bootstrap_servers
+from catalog._cluster.bootstrap_task import CONTACT_INTERVAL_SECONDS, contact_bootstrap_servers
 from catalog._cluster.data_directory import DataDirectory
 
 
@@ -43,7 +43,7 @@ async def test_a_server_in_bootstrap_mode_is_contacted_until_it_joins_raft(
     server: Any = SimpleNamespace(
         statistics=lambda: SimpleNamespace(silent=silent, searching=False)
     )
-    with trio.move_on_after(1.5 * CALL_SECONDS):
+    with trio.move_on_after(1.5 * CONTACT_INTERVAL_SECONDS):
         await contact_bootstrap_servers(
             gossip, agents, DataDirectory(None, BootstrapState("b", "c")), server
         )

@@ -129,5 +129,12 @@ async def test_a_write_that_a_follower_acknowledged_during_the_stop_survives_an_
         assert ["eva", "al"] == await replica.read(lambda users: users.names)
 
 
+async def test_a_server_whose_block_is_cancelled_stops_cleanly(agents, caplog):
+    """Its port closes first, which must not look like a failure to Raft."""
+    await (await agents.start_server("s1", bootstrap_expect=1)).wait_leader()
+    await agents.crash("s1")
+    assert [] == [record for record in caplog.records if record.levelname == "ERROR"]
+
+
 async def _has_leader(servers):
     return any(servers.raft(name).is_leader for name in servers.running)

@@ -25,13 +25,13 @@ import rumor
 from catalog._calls.servers import Servers
 from catalog._cluster.config.access import AccessConfig
 from catalog._cluster.config.saved_files import SavedFile
-from catalog._cluster.leader_task import RETRY_SECONDS
 from catalog._cluster.log import log_event
 from catalog._cluster.membership import Membership
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Enforcement, configured_enforcement
 from catalog.errors import AccessDisabled, QuorumError, StartError
 
+RETRY_SECONDS: Final = 0.5
 FILE: Final = "enforcement.json"
 GOSSIP_FILE: Final = "gossip-services.json"
 

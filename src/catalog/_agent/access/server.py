@@ -27,7 +27,7 @@ from catalog._calls.read_options import ReadOptions
 from catalog._calls.servers import Servers
 from catalog._cluster.agent_info import AgentInfo
 from catalog._cluster.callers import Caller
-from catalog._cluster.leader_task import RETRY_SECONDS, repeat_while_leading
+from catalog._cluster.leader_task import repeat_while_leading
 from catalog._cluster.log import log_event
 from catalog._cluster.membership import Membership
 from catalog._cluster.rpc.offers import CALLER_ADDRESS, AgentCall, call_of, offered
@@ -49,6 +49,7 @@ from quorumkit._net.addresses import Address
 from quorumkit._net.cluster_ids import split_id
 from quorumkit._tasks.nursery import background_tasks
 
+RETRY_SECONDS = 0.5
 RESET_FILE: Final = "acl-bootstrap-reset"
 """To allow another bootstrap, write the last one's index to this file in the leader's directory."""
 FIRST_REPLICATION_SECONDS: Final = 2.0

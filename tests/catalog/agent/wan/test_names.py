@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from catalog._cluster.wan_names import certified, split, wan_name
+from catalog._cluster.wan_names import split, wan_certificate_names, wan_name
 from catalog.errors import ProtocolError
 
 
@@ -25,4 +25,4 @@ def test_other_names_are_refused(name):
 
 def test_a_certificate_bears_the_name_and_the_role():
     """Both ends prove them."""
-    assert ("s1", "server.dc2.catalog") == certified("s1.dc2")
+    assert ("s1", "server.dc2.catalog") == wan_certificate_names("s1.dc2")
