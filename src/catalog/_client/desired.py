@@ -23,6 +23,7 @@ V_contra = TypeVar("V_contra", contravariant=True)
 Errors: TypeAlias = tuple[type[Exception], ...]
 
 OUTAGE_ERRORS: Final = (Unavailable, Indeterminate)
+"""After these errors, a block still wants its value, and writes it later."""
 
 
 class Write(Protocol[V_contra]):
@@ -63,19 +64,21 @@ class Desired(Generic[V]):
         transient: Errors = OUTAGE_ERRORS,
         before_retry: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
     ) -> None:
-        self._numbers = count()
-        self._wanted = _Version(next(self._numbers), value)
-        self.problem = "it has not been written yet"
-        """The last loss or failure, or an empty string if a write has succeeded since."""
-        self._accepted = self._wanted
-        """The last value that was written, or else the first one. It stands in after a refusal."""
         self._subject = subject
         self._write = write
-        self._pauses = pauses
+        self._new_pauses = pauses
         self._transient = transient
         self._before_retry = before_retry
+
+        self._numbers = count()
+        self._wanted = _Version(next(self._numbers), value)
+        self._accepted = self._wanted
+        """The last value that was written, or else the first one. It stands in after a refusal."""
+        self.problem = "it has not been written yet"
+        """The last loss or failure, or an empty string if a write has succeeded since."""
         self._doubts = 0
         """Counts the calls of `doubt`, because a write does not settle one that came during it."""
+
         self._lock = trio.Lock()
         self._wakeup = trio.Event()
         self._outage = Outage()
@@ -86,9 +89,14 @@ class Desired(Generic[V]):
         return self._wanted.value
 
     @property
+    def has_problem(self) -> bool:
+        """True from a loss or a failure until a write succeeds."""
+        return bool(self.problem)
+
+    @property
     def is_due(self) -> bool:
         """True while the registry may lack `value`."""
-        return bool(self.problem) or self._wanted is not self._accepted
+        return self.has_problem or self._wanted is not self._accepted
 
     async def update(self, value: V) -> None:
         """Write a new value now, or raise. Unless it is refused, `run` then writes it later."""
@@ -131,7 +139,7 @@ class Desired(Generic[V]):
 
     async def settle(self, *, retry_on: Errors) -> None:
         """Write until the registry has the newest value. Raise any error but those given."""
-        pauses = self._pauses()
+        pauses = self._new_pauses()
         self._wakeup = trio.Event()
         while self.is_due:
             started_at = trio.current_time()
@@ -149,6 +157,7 @@ class Desired(Generic[V]):
             log_event(WARNING, "written", "%(subject)s is written now", subject=self._subject)
 
     async def _store_newest(self) -> None:
+        """Make one attempt to write the newest value. If it is refused, write the former one."""
         async with self._lock:
             if not self.is_due:  # an update has come first
                 return
@@ -160,20 +169,26 @@ class Desired(Generic[V]):
             except Exception as refusal:
                 if version is self._accepted:
                     raise
-                # A bad update must not cost the block its place. But if the former value is refused
-                # too, as for a token that is not valid yet, the update is not to blame, and stays.
-                await self._store(self._accepted, is_update=False)
-                if self._wanted is version:
-                    self._wanted = self._accepted
-                text = "an update of %(subject)s was refused, so the former value stays: %(error)s"
-                error = reason_of(refusal)
-                log_event(WARNING, "update_refused", text, subject=self._subject, error=error)
+                await self._fall_back(version, refusal)
+
+    async def _fall_back(self, refused: _Version[V], refusal: Exception) -> None:
+        """Restore the former value, so that a bad update does not cost the block its registration.
+
+        If that is refused too, as for a token that is not valid yet, the update is not to blame.
+        The error is then raised, and the update stays wanted.
+        """
+        await self._store(self._accepted, is_update=False)
+        if self._wanted is refused:
+            self._wanted = self._accepted
+        text = "an update of %(subject)s was refused, so the former value stays: %(error)s"
+        log_event(WARNING, "update_refused", text, subject=self._subject, error=reason_of(refusal))
 
     async def _store(self, version: _Version[V], *, is_update: bool) -> None:
-        doubts = self._doubts
+        """Write a value, and clear `problem` unless a new doubt has arisen meanwhile."""
+        doubts_before = self._doubts
         await self._write(version.value, is_update=is_update)
         self._accepted = version
-        if self._doubts == doubts:
+        if self._doubts == doubts_before:
             self.problem = ""
 
     def _log_failure(self, error: Exception) -> None:

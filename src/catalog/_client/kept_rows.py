@@ -8,7 +8,7 @@ whenever the servers may lack it; see `catalog._client.desired`.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, nullcontext, suppress
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from logging import INFO, WARNING
 from math import inf
@@ -25,24 +25,18 @@ from catalog._client.desired import OUTAGE_ERRORS, Desired
 from catalog._client.late_start import LateStart
 from catalog._client.relay import RelayClient
 from catalog._client.renewal import (
-    PAUSE_SECONDS,
+    PAUSE_SECONDS_MAX,
+    PAUSE_SECONDS_MIN,
     PAUSED_REASON,
     RELEASE_SECONDS,
     new_lease_holder,
     release_soon,
 )
 from catalog._cluster.log import log_event
-from catalog._registry.kept_rows import NOT_HELD, Holder, Holders, RowHeld
-from catalog.errors import (
-    Denied,
-    Indeterminate,
-    QuorumError,
-    Refused,
-    RowLost,
-    Unavailable,
-)
+from catalog._registry.kept_rows import NOT_HELD, Holder, Holders, RowHeld, RowHold
+from catalog.errors import Denied, QuorumError, Refused, RowLost, Unavailable
 from quorumkit._tasks.backoff import pauses
-from quorumkit._tasks.leased import Leased
+from quorumkit._tasks.leased import Leased, LeaseHolder
 from quorumkit._tasks.nursery import background_task, background_tasks
 
 Row = TypeVar("Row")
@@ -58,6 +52,8 @@ that run at different speeds, and for the block to end."""
 FOLDED_TTL_SECONDS_MIN: Final = 10.0
 """A row with a shorter TTL takes the ordinary command. A server needs 3 s to notice that it is
 isolated, so the row could expire while it waits for that server's fold."""
+PROMPT_WRITE_SECONDS: Final = 2.0
+"""A hold that is missing this soon after its write has not expired: the command never took it."""
 REMOVED_REASON: Final = "it has expired, or a command has removed it"
 ENDED_REASON: Final = "its block or its connection has ended"
 TRANSIENT_ERRORS: Final = (RowHeld, *OUTAGE_ERRORS)
@@ -82,22 +78,25 @@ class KeptRow(Generic[Row]):
         self._command = command
         self._relay = relay
         """`None` if the agent runs in this process, or the row is in another data centre."""
-        self._holder = Holder(uuid4().hex)
+        self._new_pauses = partial(pauses, PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX, random)
         self._desired = Desired(
             self._name,
             row,
             self._write,
-            partial(pauses, *PAUSE_SECONDS, random),
+            self._new_pauses,
             transient=TRANSIENT_ERRORS,
             before_retry=self._wait_for_rival,
         )
-        self._rival = ""
-        """The fingerprint of the hold that has made the last attempt fail, if any."""
-        self._start_lease(ttl=0.0, sent_at=-inf)
+
+        self._holder = Holder(uuid4().hex)
         self._has_hold = trio.Event()
         """Set from the acquisition of a hold until the servers say that it is gone."""
-        self._final_reason = ""
-        """Why the row is lost for good."""
+        self._renewal = self._new_renewal(ttl=0.0, sent_at=-inf)
+        """Renews the current hold. Until the first write, its lease has already expired."""
+        self._rival: str | None = None
+        """The fingerprint of the hold that has made the last attempt fail, if any."""
+        self._final_reason: str | None = None
+        """Why the row is permanently lost, if it is."""
         self._block_ended = trio.Event()
 
     def __repr__(self) -> str:
@@ -110,9 +109,9 @@ class KeptRow(Generic[Row]):
     @property
     def lost(self) -> str:
         """Why the row may currently be missing, or an empty string while it is held."""
-        if self.seconds_left():
+        if self.seconds_left() > 0:
             return ""
-        if self._final_reason:
+        if self._final_reason is not None:
             reason = self._final_reason
         elif self._has_hold.is_set():
             reason = f"it was not renewed in time: {self._renewal.problem or PAUSED_REASON}"
@@ -143,11 +142,11 @@ class KeptRow(Generic[Row]):
             ValueError: the new row has a different key.
 
         """
-        if self._final_reason:
+        if self._has_ended:
             raise RowLost(self.lost)
-        if self.lost and not self._desired.problem:
+        if self.lost and not self._desired.has_problem:
             self._desired.doubt(self.lost)
-        if self._desired.problem:  # the caller need not wait for one more attempt to fail
+        if self._desired.has_problem:  # the caller need not wait for one more attempt to fail
             self._desired.defer(row)
             await trio.lowlevel.checkpoint()
             return False
@@ -158,47 +157,54 @@ class KeptRow(Generic[Row]):
 
     @asynccontextmanager
     async def block(
-        self, nursery: trio.Nursery, late_start: LateStart | None
+        self, nursery: trio.Nursery, late_start: LateStart | None, /
     ) -> AsyncIterator[KeptRow[Row]]:
         """Hold the row until the block exits; see `BaseCatalog.keep`."""
         try:
-            if late_start is None or self._holder.exclusive:
+            if late_start is None:
                 await self._desired.settle(retry_on=TRANSIENT_ERRORS)
             else:
                 await late_start.unless_outage(partial(self._desired.settle, retry_on=(RowHeld,)))
             async with background_task(nursery, self._keep_alive):
-                with self._renewal.guard(self) if isinstance(self, Leased) else nullcontext():
-                    yield self
-                if self._holder.exclusive:
-                    self.check()
+                yield self
         finally:
-            is_lost = self._holder.exclusive and bool(self.lost)
             self._end(ENDED_REASON)
             self._block_ended.set()
-            # An exclusive block in another thread may still run, and nobody else must get the row
-            # before its time is over.
-            if not (isinstance(self, Leased) and self.is_used_elsewhere):
-                await release_soon(self._release, nursery, 0 if is_lost else RELEASE_SECONDS)
+            await release_soon(self._release, nursery)
 
-    def _start_lease(self, ttl: float, sent_at: float) -> None:
+    @property
+    def _has_ended(self) -> bool:
+        """True once the row is permanently lost."""
+        return self._final_reason is not None
+
+    def _new_renewal(self, *, ttl: float, sent_at: float) -> LeaseHolder:
+        """Return the renewal loop of a hold that was requested at `sent_at`."""
         relay = self._relay if ttl >= FOLDED_TTL_SECONDS_MIN else None
-        renew = partial(self._renew, relay, ttl)
-        self._renewal = new_lease_holder(
-            self._name, renew, sent_at, ttl, RENEW_FRACTION, safe_fraction=SAFE_FRACTION
+        renewal = new_lease_holder(
+            self._name,
+            partial(self._renew, relay, ttl),
+            sent_at=sent_at,
+            ttl=ttl,
+            renew_fraction=RENEW_FRACTION,
+            safe_fraction=SAFE_FRACTION,
         )
         if relay is not None:
-            self._renewal.sleep_until_due = relay.sleep_until_due
+            renewal.sleep_until_due = relay.sleep_until_due
+        return renewal
 
     async def _renew(self, relay: RelayClient | None, ttl: float) -> object:
         """Renew the hold in a fold, or else with the ordinary command."""
-        token = self._servers().token or ""
-        if relay is not None and await relay.renew_hold(token, self._holder.id, ttl):
-            return True
+        if relay is not None:
+            token = self._servers().token or ""
+            is_renewed = await relay.renew(token, self._holder.id, ttl)
+            if is_renewed:
+                return True
         return await self._change_hold(Holders.renew)
 
     def _end(self, reason: str) -> None:
-        """Lose the row for good."""
-        if self.seconds_left() or not self._holder.exclusive:  # an expiry keeps its own reason
+        """Mark the row as permanently lost."""
+        has_expired = self._holder.exclusive and self.seconds_left() == 0
+        if not has_expired:  # otherwise `lost` must keep reporting the expiry
             self._final_reason = reason
         self._renewal.lose()
 
@@ -214,9 +220,12 @@ class KeptRow(Generic[Row]):
         try:
             return await self._servers().do(command, self._holder.id)
         except Denied:
-            if await self._servers().read(Holders.find, self._holder.id) is not None:
+            if await self._find_hold() is not None:
                 raise
             return False
+
+    async def _find_hold(self) -> RowHold | None:
+        return await self._servers().read(Holders.find, self._holder.id)
 
     async def _keep_alive(self) -> None:
         """Renew each hold, and write the row whenever the servers may lack it."""
@@ -227,20 +236,23 @@ class KeptRow(Generic[Row]):
                     await self._has_hold.wait()
                     has_hold = self._has_hold
                     await self._renewal.run()
-                    if self._final_reason:
+                    if self._has_ended:
                         return
-                    if has_hold is self._has_hold:  # otherwise a write has noticed the removal
+                    was_noted_by_write = self._has_hold is not has_hold
+                    if not was_noted_by_write:
                         self._note_removal()
         finally:
             self._end(ENDED_REASON)
 
     async def _write(self, row: Row, /, *, is_update: bool) -> None:
         """Change the row if this block holds it, or else acquire a hold."""
-        if is_update and self._desired.problem:  # it has queued behind a write that has failed
+        if is_update and self._desired.has_problem:  # it has queued behind a write that has failed
             raise Unavailable(self._desired.problem)
         if not self._has_hold.is_set():
             await self._acquire(row)
-        elif not await self._change(row):
+            return
+        is_changed = await self._change(row)
+        if not is_changed:
             raise Unavailable(REMOVED_REASON)
 
     async def _change(self, row: Row) -> bool:
@@ -250,7 +262,7 @@ class KeptRow(Generic[Row]):
         except Refused as refused:
             if refused.code != NOT_HELD:
                 raise
-            if self._has_hold.is_set() and not self._final_reason:
+            if self._has_hold.is_set() and not self._has_ended:
                 self._note_removal()
             return False
         return True
@@ -263,45 +275,47 @@ class KeptRow(Generic[Row]):
         except RowHeld as held:
             self._rival = held.rival
             raise
-        hold = await self._servers().read(Holders.find, self._holder.id)
-        seconds = trio.current_time() - sent_at
-        if hold is None and seconds < PAUSE_SECONDS[1]:
+        hold = await self._find_hold()
+        elapsed = trio.current_time() - sent_at
+        if hold is None and elapsed < PROMPT_WRITE_SECONDS:
             name = self._command.__qualname__
             raise Refused(f"the row is not there: {name} must pass it to `KeptTable.hold`")
-        if hold is None or seconds > 2 * RENEW_FRACTION * hold.ttl:
+        if hold is None or elapsed > 2 * RENEW_FRACTION * hold.ttl:
             raise Unavailable("the servers answer slowly")
         self.key = hold.key
-        self._start_lease(hold.ttl, sent_at)
+        self._renewal = self._new_renewal(ttl=hold.ttl, sent_at=sent_at)
         self._has_hold.set()
 
     async def _send(self, row: Row, *, is_new_hold: bool) -> None:
+        """Send the block's command as a new attempt, which supersedes any delayed one."""
         self._holder = evolve(self._holder, attempt=self._holder.attempt + 1, begins=is_new_hold)
         await self._servers().do(self._command, row, self._holder)
 
     async def _wait_for_rival(self) -> None:
-        if rival := self._rival:
-            self._rival = ""
+        """If another block's hold has made the last attempt fail, wait until it is gone."""
+        rival = self._rival
+        if rival is not None:
+            self._rival = None
             with suppress(QuorumError):  # the next attempt reports it
                 await self._wait_for_release(rival)
 
     async def _wait_for_release(self, fingerprint: str) -> None:
-        """Wait without writing, so that the log does not fill."""
+        """Wait until a hold is gone. Unlike repeated attempts, a watch adds nothing to the log."""
         async for exists in self._servers().watch(Holders.exists, fingerprint):
             if not exists:
                 return
 
     async def _release(self) -> None:
         """Release the hold, retrying through outages so that the next holder need not wait."""
-        while True:
-            try:
-                await self._change_hold(Holders.release)
-            except (Unavailable, Indeterminate):
-                await trio.sleep(PAUSE_SECONDS[1])
-                continue
-            except QuorumError as error:
-                text = "row %(key)r stays until it expires: %(error)s"
-                log_event(INFO, "row_not_released", text, key=self.key, error=str(error))
-            return
+        try:
+            for pause in self._new_pauses():
+                with suppress(*OUTAGE_ERRORS):
+                    await self._change_hold(Holders.release)
+                    return
+                await trio.sleep(pause)
+        except QuorumError as error:
+            text = "row %(key)r stays until it expires: %(error)s"
+            log_event(INFO, "row_not_released", text, key=self.key, error=str(error))
 
 
 class ExclusiveRow(Leased, KeptRow[Row]):
@@ -315,16 +329,36 @@ class ExclusiveRow(Leased, KeptRow[Row]):
         random: Random,
         relay: RelayClient | None,
     ) -> None:
-        Leased.__init__(self, inf)
+        Leased.__init__(self, deadline=inf)  # `block` sets the deadline
         KeptRow.__init__(self, servers, command, row, random, relay)
         self._holder = evolve(self._holder, exclusive=True)
 
     async def put(self, row: Row) -> bool:
         """See `KeptRow.put`. Nothing is written later, when another block may have the row."""
         self.check()
-        if not await self._change(row):
+        is_changed = await self._change(row)
+        if not is_changed:
             raise RowLost(self.lost)
         return True
+
+    @asynccontextmanager
+    async def block(
+        self, nursery: trio.Nursery, _late_start: LateStart | None, /
+    ) -> AsyncIterator[KeptRow[Row]]:
+        """See `KeptRow.block`. Only the servers can grant the row, so it never starts late."""
+        try:
+            await self._desired.settle(retry_on=TRANSIENT_ERRORS)
+            async with background_task(nursery, self._keep_alive):
+                with self._renewal.guard(self):
+                    yield self
+                self.check()
+        finally:
+            wait_seconds = 0.0 if self.lost else RELEASE_SECONDS
+            self._end(ENDED_REASON)
+            self._block_ended.set()
+            # A block in another thread may still run, so nobody may get the row before it expires.
+            if not self.is_used_elsewhere:
+                await release_soon(self._release, nursery, wait_seconds)
 
     def _note_removal(self) -> None:
         self._end(REMOVED_REASON)
@@ -341,11 +375,11 @@ class ExclusiveRow(Leased, KeptRow[Row]):
 
     async def _watch_hold(self) -> None:
         """Learn as soon as a standby does that a restore or a command has removed the hold."""
-        while True:
+        for pause in self._new_pauses():
             with suppress(QuorumError):
                 await self._wait_for_release(quorum.caller_of(self._holder.id))
                 # The watch may be on a server that has not applied the acquisition yet.
-                if await self._servers().read(Holders.find, self._holder.id) is None:
+                if await self._find_hold() is None:
                     self._note_removal()
                     return
-            await trio.sleep(PAUSE_SECONDS[1])
+            await trio.sleep(pause)

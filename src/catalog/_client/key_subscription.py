@@ -38,10 +38,10 @@ class KeySubscription(BaseSubscription[KeyValue, tuple[KeyValue, ...], KeyChange
         return row.key
 
     def _to_change_events(self, changes: list[tuple[ChangeKind, KeyValue]]) -> list[KeyChange]:
-        events = [
-            KeyChange(self.index, row.key, None)
-            if kind is ChangeKind.REMOVED
-            else KeyChange(row.modify_index, row.key, row)
-            for kind, row in changes
-        ]
-        return sorted(events, key=lambda change: (change.index, change.key))
+        events = [self._event_of(kind, row) for kind, row in changes]
+        return sorted(events, key=lambda event: (event.index, event.key))
+
+    def _event_of(self, kind: ChangeKind, row: KeyValue) -> KeyChange:
+        if kind is ChangeKind.REMOVED:  # the index of the deletion itself is unknown
+            return KeyChange(self.index, row.key, None)
+        return KeyChange(row.modify_index, row.key, row)

@@ -9,9 +9,10 @@ from typing import Final
 
 import trio
 
+from catalog._client.desired import OUTAGE_ERRORS
 from catalog._client.remote import RemoteAgent
 from catalog._cluster.log import log_event
-from catalog.errors import Indeterminate, ProtocolError, QuorumError, Unavailable
+from catalog.errors import ProtocolError, QuorumError
 from quorumkit._dialer.policy import BACKOFF_MAX, BACKOFF_MIN
 from quorumkit._error_codes import ErrorCode, code_of
 from quorumkit._tasks.backoff import pauses
@@ -35,22 +36,18 @@ class LateStart:
         self._remote.nursery.start_soon(self._keep_connecting)
         with trio.move_on_after(START_SECONDS):
             await self._first_attempt_ended.wait()
-        cause = self._error and self._error.__cause__
-        if (
-            self._error
-            and isinstance(cause, ProtocolError)
-            and code_of(cause) != ErrorCode.NO_REPLY
-        ):
+        if self._error is not None and _is_rejection(self._error):
             raise self._error
 
     async def unless_outage(self, write: Callable[[], Awaitable[None]]) -> None:
-        """Make a block's first write as usual if that is possible. Otherwise its loop makes it."""
+        """Make a block's first write now. In an outage, leave it to the block's `Desired`."""
         await self._first_attempt_ended.wait()  # a slow link is not an outage
         if self._error is None:
-            with suppress(Unavailable, Indeterminate):
+            with suppress(*OUTAGE_ERRORS):
                 await write()
 
     async def _keep_connecting(self) -> None:
+        """Retry the first connection until it succeeds."""
         outage = Outage()
         for pause in pauses(BACKOFF_MIN, BACKOFF_MAX, self._remote.random):
             try:
@@ -67,3 +64,9 @@ class LateStart:
             await trio.sleep(pause)
         if outage.ended():
             log_event(WARNING, "connected_late", "this program has reached the registry")
+
+
+def _is_rejection(error: QuorumError) -> bool:
+    """Return whether an agent has refused the handshake, for example because of a wrong secret."""
+    cause = error.__cause__
+    return isinstance(cause, ProtocolError) and code_of(cause) != ErrorCode.NO_REPLY

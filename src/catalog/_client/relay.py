@@ -12,9 +12,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
+from itertools import compress
 from math import inf
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import trio
 from attrs import Factory, define
@@ -40,6 +41,9 @@ from quorumkit._dialer.policy import BACKOFF_MAX, BACKOFF_MIN
 from quorumkit._net.addresses import Address
 from quorumkit._tasks.backoff import pauses
 
+Renewable: TypeAlias = Renewal | str
+"""The renewal of a service's claim, or the holder ID of a kept row."""
+
 GATHER_SECONDS: Final = 0.002
 """How long a request waits for this program's other renewals."""
 DELAY_TTL_FRACTION: Final = 1 / 20
@@ -50,11 +54,13 @@ sends one heartbeat after the other does not wait a tick for each."""
 DELAY_TIMEOUT_FRACTION: Final = 1 / 4
 """Nor longer than this fraction of its timeout."""
 SILENCE_TTL_FRACTION: Final = 1 / 3
-SILENCE_SECONDS: Final = (1.0, BLOCK_TTL_SECONDS * SILENCE_TTL_FRACTION)
-"""A renewal leaves a server that is silent for that fraction of its TTL, within these bounds."""
-STAY_SECONDS: Final = (2.0, STAY_SECONDS_MAX)
-"""The first and the longest time between two moves without a success in between. If all servers
-are overloaded or leaderless, further handshakes would only delay their recovery."""
+"""A renewal leaves a server that is silent for this fraction of its TTL, within the next bounds."""
+SILENCE_SECONDS_MIN: Final = 1.0
+SILENCE_SECONDS_MAX: Final = BLOCK_TTL_SECONDS * SILENCE_TTL_FRACTION
+STAY_SECONDS_MIN: Final = 2.0
+"""How long a client stays with a new server. Until a renewal succeeds, this doubles with each move,
+up to `STAY_SECONDS_MAX`: if all servers are overloaded or leaderless, further handshakes would only
+delay their recovery."""
 AVOID_SECONDS: Final = 60.0
 """How long a server that was left is tried last."""
 
@@ -66,10 +72,9 @@ class _Request:
     token: str
     ttl: float
     """The shortest of their TTLs."""
-    claims: list[Renewal] = Factory(list)
-    holders: list[str] = Factory(list)
-    renewed_claims: list[bool] = Factory(list)
-    renewed_holders: list[bool] = Factory(list)
+    items: list[Renewable] = Factory(list)
+    renewed: set[Renewable] = Factory(set)
+    """The items that the server has renewed."""
     error: QuorumError | None = None
     ended: trio.Event = Factory(trio.Event)
 
@@ -78,9 +83,9 @@ class RelayClient:
     """Sends the calls of `Relay` for one connection.
 
     Args:
-        connections: those of `connect`.
+        connections: the connections that `connect` has opened.
         addresses: returns the agents in the order of preference.
-        demote: tells the connection's other calls that an agent is of no use.
+        demote: makes the client's other calls try an agent last.
         nursery: runs the requests.
         timeout: how long a renewal is retried, in seconds.
         random: the source of the pauses between attempts.
@@ -103,14 +108,18 @@ class RelayClient:
         self._nursery = nursery
         self._timeout = timeout
         self._random = random
+
         self.answered_at: float = -inf
         """When a server last answered a renewal."""
         self._open_requests: dict[str, _Request] = {}
+        """The request that still accepts renewals, by token."""
         self._nearly_due = trio.lowlevel.ParkingLot()
-        """The tasks in `sleep_until_due` that would rather renew now than alone."""
+        """The tasks in `sleep_until_due`, which renew early if they can join a request."""
+
         self._avoided_until: dict[Address, float] = {}
         self._stay_until = -inf
-        self._stay_seconds = STAY_SECONDS[0]
+        """Before this time, the client does not leave its server."""
+        self._stay_seconds = STAY_SECONDS_MIN
 
     async def begin(
         self, token: str, service: Service, datacenter: str, holder: Holder
@@ -128,25 +137,19 @@ class RelayClient:
         After an error, it may still be applied until the block has written its claim again.
         """
         arguments = renewal.key, report, renewal.owner, renewal.written_at
+        call = call_of(Relay.report, arguments, {}, token)
         with suppress(ProtocolError):  # a server of 0.11
-            return bool(await self._send_once(call_of(Relay.report, arguments, {}, token), ttl))
+            return bool(await self._send_once(call, ttl))
         return False
 
-    async def renew_claim(self, token: str, renewal: Renewal, ttl: float) -> bool:
-        """Return true once a fold has renewed a claim, or false if it needs `heartbeat`."""
+    async def renew(self, token: str, item: Renewable, ttl: float) -> bool:
+        """Renew a claim or a hold in a fold. Return false if it needs the ordinary command."""
         request = self._request_for(token, ttl)
-        position = len(request.claims)
-        request.claims.append(renewal)
-        await _wait_for_answer(request)
-        return request.renewed_claims[position]
-
-    async def renew_hold(self, token: str, holder_id: str, ttl: float) -> bool:
-        """Return true once a fold has renewed a hold, or false if it needs `Holders.renew`."""
-        request = self._request_for(token, ttl)
-        position = len(request.holders)
-        request.holders.append(holder_id)
-        await _wait_for_answer(request)
-        return request.renewed_holders[position]
+        request.items.append(item)
+        await request.ended.wait()
+        if request.error is not None:
+            raise copy(request.error)  # each caller gets its own traceback
+        return item in request.renewed
 
     async def sleep_until_due(self, due_at: float) -> None:
         """Wait until a periodic renewal is due. In the second half of the wait, join any other.
@@ -160,51 +163,61 @@ class RelayClient:
     # Requests.
 
     def _request_for(self, token: str, ttl: float) -> _Request:
+        """Return a request that has room for one more renewal. Start one if necessary."""
         if self._nursery.cancel_scope.cancel_called:
             raise NoServers("this client is closed")
         request = self._open_requests.get(token)
-        if request is None or len(request.claims) + len(request.holders) >= RENEWALS_MAX:
-            request = self._open_requests[token] = _Request(token, ttl)
+        if request is None or len(request.items) >= RENEWALS_MAX:
+            request = _Request(token, ttl)
+            self._open_requests[token] = request
             self._nursery.start_soon(self._perform, request)
             self._nearly_due.unpark_all()
         request.ttl = min(request.ttl, ttl)
         return request
 
     async def _perform(self, request: _Request) -> None:
-        request.error = Indeterminate("this client was closed before a server answered")
+        """Gather renewals, send them, and wake their callers, even after a cancellation."""
         try:
             await trio.sleep(GATHER_SECONDS)
             if self._open_requests.get(request.token) is request:
                 del self._open_requests[request.token]
-            request.renewed_claims, request.renewed_holders = await self._renew(request)
-            request.error = None
+            request.renewed = await self._send_request(request)
         except QuorumError as error:
             request.error = error
+        except BaseException:
+            request.error = Indeterminate("this client was closed before a server answered")
+            raise
         finally:
             request.ended.set()
 
-    async def _renew(self, request: _Request) -> tuple[list[bool], list[bool]]:
+    async def _send_request(self, request: _Request) -> set[Renewable]:
+        """Return the items that the server has renewed."""
+        claims = [item for item in request.items if isinstance(item, Renewal)]
+        holder_ids = [item for item in request.items if isinstance(item, str)]
+        arguments = claims, holder_ids, self._max_delay(request.ttl)
+        call = call_of(Relay.renew, arguments, {}, request.token)
+        try:
+            claim_results, hold_results = await self._send_until_timeout(call, request.ttl)
+        except ProtocolError:  # a client agent, or a server of 0.11
+            return set()
+        self.answered_at = trio.current_time()
+        self._stay_until = self.answered_at
+        self._stay_seconds = STAY_SECONDS_MIN
+        return {*compress(claims, claim_results), *compress(holder_ids, hold_results)}
+
+    def _max_delay(self, ttl: float) -> float:
+        """Return how long the server may hold a request back, to fold it with others."""
         idle_seconds = trio.current_time() - self.answered_at
-        max_delay = min(
-            DELAY_TTL_FRACTION * request.ttl,
+        return min(
+            DELAY_TTL_FRACTION * ttl,
             DELAY_IDLE_FRACTION * idle_seconds,
             DELAY_TIMEOUT_FRACTION * self._timeout,
         )
-        call = call_of(Relay.renew, (request.claims, request.holders, max_delay), {}, request.token)
-        try:
-            renewed: tuple[list[bool], list[bool]] = await self._send_until_timeout(
-                call, request.ttl
-            )
-        except ProtocolError:  # a client agent, or a server of 0.11
-            return [False] * len(request.claims), [False] * len(request.holders)
-        self.answered_at = trio.current_time()
-        self._stay_until = -inf
-        self._stay_seconds = STAY_SECONDS[0]
-        return renewed
 
     # Choosing a server.
 
     async def _send_until_timeout(self, call: AgentCall, ttl: float) -> Any:
+        """Retry a call through an outage. At the timeout, raise its last failure."""
         failure: QuorumError = Indeterminate(
             f"no server has confirmed the renewal within {self._timeout:g} s: send the next one"
         )
@@ -224,9 +237,9 @@ class RelayClient:
         raise failure
 
     async def _send_once(self, call: AgentCall, ttl: float) -> Any:
-        shortest, longest = SILENCE_SECONDS
-        patience = min(max(shortest, SILENCE_TTL_FRACTION * ttl), longest)
-        patience = max(patience, self._stay_until - trio.current_time())
+        """Send a call to the preferred server. Leave that server if it is silent or leaderless."""
+        silence = min(max(SILENCE_SECONDS_MIN, SILENCE_TTL_FRACTION * ttl), SILENCE_SECONDS_MAX)
+        patience = max(silence, self._stay_until - trio.current_time())
         address = await self._connections.reach(self._preferred_addresses())
         try:
             return await self._connections.send(address, call, patience=patience)
@@ -239,20 +252,18 @@ class RelayClient:
             raise
 
     def _preferred_addresses(self) -> list[Address]:
+        """Return the agents in order, except that those that were left recently come last."""
         now = trio.current_time()
-        self._avoided_until = {it: end for it, end in self._avoided_until.items() if end > now}
-        return sorted(self._addresses(), key=lambda it: self._avoided_until.get(it, now))
+        self._avoided_until = {
+            address: until for address, until in self._avoided_until.items() if until > now
+        }
+        return sorted(self._addresses(), key=lambda address: self._avoided_until.get(address, now))
 
     def _leave(self, address: Address) -> None:
+        """Move this client's calls away from a server."""
         now = trio.current_time()
         self._avoided_until[address] = now + AVOID_SECONDS
         self._stay_until = now + self._stay_seconds
-        self._stay_seconds = min(2 * self._stay_seconds, STAY_SECONDS[1])
+        self._stay_seconds = min(2 * self._stay_seconds, STAY_SECONDS_MAX)
         self._connections.avoid(address)
         self._demote(address)
-
-
-async def _wait_for_answer(request: _Request) -> None:
-    await request.ended.wait()
-    if request.error is not None:
-        raise copy(request.error)  # each caller gets its own traceback

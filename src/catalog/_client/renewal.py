@@ -17,18 +17,29 @@ Renew: TypeAlias = Callable[[], Awaitable[object]]
 
 RETRY_FRACTION: Final = 1 / 20
 """The fraction of the TTL after which a failed renewal is retried."""
-PAUSE_SECONDS: Final = (0.05, 2.0)
-"""The first and the longest pause between two attempts to get a lock or a row."""
+PAUSE_SECONDS_MIN: Final = 0.05
+"""The first pause between two attempts to get, watch or release a lock or a row."""
+PAUSE_SECONDS_MAX: Final = 2.0
+"""The longest such pause."""
 RELEASE_SECONDS: Final = 2.0
-"""The time that the end of a block waits for a release. Otherwise the lease expires."""
+"""How long a block waits on exit for its lease to be released."""
 PAUSED_REASON: Final = "this process was paused or busy. A longer `ttl=` outlasts that"
 """The reason for a late renewal if no request has failed."""
 
 
 def new_lease_holder(
-    name: str, renew: Renew, sent: float, ttl: float, renew_share: float, *, safe_fraction: float
+    name: str,
+    renew: Renew,
+    *,
+    sent_at: float,
+    ttl: float,
+    renew_fraction: float,
+    safe_fraction: float,
 ) -> LeaseHolder:
-    """Return a holder that logs each failed renewal. The shares are fractions of `ttl`."""
+    """Return the holder of a lease that was requested at `sent_at`. It logs each failed renewal.
+
+    It renews after `renew_fraction` of the TTL, and relies on a renewal for `safe_fraction` of it.
+    """
 
     async def request() -> object:
         try:
@@ -38,10 +49,10 @@ def new_lease_holder(
             log_event(INFO, "not_renewed", text, lease=name, error=str(error))
             raise
 
-    period = renew_share * ttl
+    period = renew_fraction * ttl
     trusted_for = safe_fraction * ttl
     retry_after = RETRY_FRACTION * ttl
-    return LeaseHolder(request, sent, period, trusted_for, retry_after, (QuorumError,))
+    return LeaseHolder(request, sent_at, period, trusted_for, retry_after, (QuorumError,))
 
 
 async def release_soon(

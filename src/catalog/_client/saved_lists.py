@@ -30,6 +30,7 @@ from catalog._cluster.log import log_event
 from catalog._cluster.rpc.identity import ClusterIdentity
 from catalog._cluster.validation import evolve_unchecked
 from catalog._registry.services.values import Instance
+from quorumkit._bounded import LogOnce
 from quorumkit._durable_files import write_durably
 from quorumkit._net.strict_cbor import load_message
 from quorumkit._tasks.nursery import background_tasks
@@ -92,7 +93,8 @@ class SavedList(Generic[T]):
         self._key = repr((FORMAT, directory.settings, datacenter, query, token)).encode()
         self._has_answer = False
         self._answer: T | None = None
-        self._load_at: float | None = None
+        """The argument of the last `save`, if `_has_answer`."""
+        self._overdue_at: float | None = None
         """When the first read is overdue; `None` until it begins."""
         self._load_once = cache(partial(directory.load, self._key, codec))
         self._load_lock = threading.Lock()
@@ -103,23 +105,24 @@ class SavedList(Generic[T]):
         After a cancellation, call this again: the time that has passed counts, and so does a load
         that has begun.
         """
-        if self._load_at is None:
-            self._load_at = trio.current_time() + FIRST_ANSWER_SECONDS
+        if self._overdue_at is None:
+            self._overdue_at = trio.current_time() + FIRST_ANSWER_SECONDS
         saved: T | None = None
 
-        async def load_at(deadline: float) -> None:
+        async def load_when_overdue(overdue_at: float, reading: trio.CancelScope) -> None:
             nonlocal saved
-            await trio.sleep_until(deadline)
+            await trio.sleep_until(overdue_at)
             saved = await self.load()
             if saved is None:
                 self.may_stand_in = False
             else:
-                nursery.cancel_scope.cancel()
+                reading.cancel()
 
         async with background_tasks() as nursery:
-            nursery.start_soon(load_at, self._load_at)
+            nursery.start_soon(load_when_overdue, self._overdue_at, nursery.cancel_scope)
             await read()
             return None
+        # The saved answer has cancelled the read.
         self.may_stand_in = False
         text = "%(subscription)s: the registry has not answered, so the saved list is used"
         log_event(WARNING, "saved_list_used", text, subscription=reader)
@@ -156,7 +159,7 @@ class ListDirectory:
         self._has_pending = trio.Event()
         self._write_lock = threading.Lock()
         """Keeps an abandoned thread from overwriting a later list."""
-        self._has_warned = False
+        self._warnings = LogOnce()
 
     def load(self, key: bytes, codec: Codec[T]) -> T | None:
         """Return a list, unless it is missing, damaged, from another cluster or of another type."""
@@ -175,12 +178,12 @@ class ListDirectory:
 
     async def run(self) -> None:
         """Write the lists until cancelled, and then once more."""
-        process = os.getpid()
+        pid = os.getpid()
 
         @atexit.register
         def write_at_exit() -> None:
-            """Serve a program that never closes its client, which runs in a daemon thread."""
-            if os.getpid() == process:  # the child of a `fork` may have inherited a held lock
+            """Write for a program that exits without closing the client in its daemon thread."""
+            if os.getpid() == pid:  # the child of a `fork` may have inherited a held lock
                 self._write_pending()
 
         try:
@@ -198,6 +201,7 @@ class ListDirectory:
         return self._path / f"{sha256(key).hexdigest()[:32]}{SUFFIX}"
 
     def _read(self, key: bytes, codec: Codec[T]) -> T | None:
+        """Return a list, or `None` if it is another cluster's. Raise an error if it is unusable."""
         file = self._file_of(key)
         data = file.read_bytes()
         signature = data[:SIGNATURE_BYTES]
@@ -205,7 +209,8 @@ class ListDirectory:
         if not hmac.compare_digest(signature, _sign(key, body)):
             raise ValueError(f"{file.name} is damaged, and the next answer will replace it")
         cluster_id, saved = load_message(body)
-        if self._identity.id and not ClusterIdentity(cluster_id).accepts(self._identity.id):
+        current_id = self._identity.id  # empty until an agent has answered
+        if current_id and not ClusterIdentity(cluster_id).accepts(current_id):
             return None
         try:
             return codec.decode(saved)
@@ -214,7 +219,8 @@ class ListDirectory:
 
     def _write_pending(self) -> None:
         """Write the lists. Those that fail stay pending, for the next write or the last one."""
-        if not self._write_lock.acquire(timeout=CLOSE_SECONDS):  # the disk hangs
+        has_lock = self._write_lock.acquire(timeout=CLOSE_SECONDS)
+        if not has_lock:  # the disk hangs
             return
         try:
             for key in list(self._pending):
@@ -228,9 +234,10 @@ class ListDirectory:
             self._write_lock.release()
 
     def _write(self, key: bytes, answer: T | None, codec: Codec[T]) -> None:
+        """Replace a list's file, or delete it if `answer` is `None`."""
         file = self._file_of(key)
         is_new = not file.exists()
-        if not answer:  # even a full disk can forget the old instances
+        if not answer:  # also for an empty list: if the disk is full, the old one must still go
             file.unlink(missing_ok=True)
         if answer is None:
             return
@@ -241,16 +248,16 @@ class ListDirectory:
             self._delete_excess_files()
 
     def _delete_excess_files(self) -> None:
-        """Each new token starts new files, and a crash can leave a temporary one behind."""
+        """Delete the oldest files. They pile up with each new token, and after crashes."""
         files = list(self._path.glob(f"{'[0-9a-f]' * 32}{SUFFIX}*"))
         if len(files) > FILES_MAX:
             with suppress(FileNotFoundError):  # another process is doing the same
-                for file in sorted(files, key=lambda file: file.stat().st_mtime_ns)[:-FILES_MAX]:
+                oldest_first = sorted(files, key=lambda file: file.stat().st_mtime_ns)
+                for file in oldest_first[:-FILES_MAX]:
                     file.unlink()
 
     def _warn(self, error: Exception) -> None:
-        if not self._has_warned:
-            self._has_warned = True
+        if self._warnings.is_new("cache_failed"):
             text = (
                 "cache_dir %(directory)s: %(error)s. This program continues, but one that starts "
                 "during an outage may find no saved list, or an outdated one"

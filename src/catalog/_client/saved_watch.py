@@ -25,7 +25,7 @@ class SavedWatch(AsyncIterator[T], Generic[T]):
         self._name = name
         self._from_disk = False
         self._unread: list[T] = []
-        """Holds an answer whose step was cancelled, until the next step."""
+        """Holds an answer that arrived just as `__anext__` was cancelled, for its next call."""
 
     @property
     def from_disk(self) -> bool:
@@ -42,7 +42,8 @@ class SavedWatch(AsyncIterator[T], Generic[T]):
             return await anext(self._watch)
         read = partial(self._read, self._saved)
         if self._saved.may_stand_in:
-            if seen := await self._saved.stand_in(read, f"watch of {self._name}"):
+            seen = await self._saved.stand_in(read, f"watch of {self._name}")
+            if seen is not None:
                 self._from_disk = True
                 result: T = seen.result
                 return result
@@ -52,6 +53,7 @@ class SavedWatch(AsyncIterator[T], Generic[T]):
         return self._unread.pop()
 
     async def _read(self, saved: SavedList[quorum.lowlevel.SeenResult]) -> None:
+        """Wait for the next result, save it, and put it in `_unread`."""
         try:
             result = await anext(self._watch)
         except Unavailable:  # the client is closed

@@ -73,6 +73,7 @@ class ServiceBlock:
         self._index = 0
         """The index of the last definition that was written."""
         self._watch_scope = trio.CancelScope()
+        """Cancelled when the block gets another claim."""
 
     @property
     def service(self) -> Service:
@@ -85,17 +86,20 @@ class ServiceBlock:
         return self.claim is not None and self.claim.was_written
 
     def use(self, claim: BlockClaim) -> None:
-        """Take this route from now on."""
+        """Write and watch this claim from now on."""
         self.claim = claim
         self._watch_scope.cancel()
 
     @asynccontextmanager
     async def open(self, late_start: LateStart | None) -> AsyncIterator[Listing]:
-        """Register the service until the block ends. Only with `late_start` may that come later."""
+        """Keep the service registered in the block. `late_start` lets it begin in an outage."""
         write = partial(self._desired.settle, retry_on=())
         try:
             async with background_task(self._nursery, self._watch_claim):
-                await (write() if late_start is None else late_start.unless_outage(write))
+                if late_start is None:
+                    await write()
+                else:
+                    await late_start.unless_outage(write)
                 async with background_task(self._nursery, self._desired.run):
                     yield new_listing(self._index, self._is_connected)
         finally:
@@ -112,6 +116,7 @@ class ServiceBlock:
         return self.claim is not None and self.claim.was_written and self.claim.is_connected
 
     async def _write(self, definition: DesiredService, /, *, is_update: bool) -> None:
+        """Make one attempt to write a definition; see `Write`."""
         if self.claim is None or not self.claim.was_written:
             self._index = await self._define_first(self, definition)
         elif is_update:

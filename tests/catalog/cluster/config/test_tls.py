@@ -271,7 +271,7 @@ async def test_a_user_reaches_another_data_centre_through_tunnels(
     """Each of the three hops has TLS of its own, so the user's certificate is only for dc1."""
     # Otherwise the user may skip the client agent, and dial the server that it has learned of.
     monkeypatch.setattr(
-        "catalog._client.remote.RemoteAgent._all_addresses", lambda it: it._configured_addresses
+        "catalog._client.remote.RemoteAgent._all_addresses", lambda it: it._ranked_addresses
     )
     alone = {"server": True, "bootstrap_expect": 1, **WAN}
     gateway = await agents.start("s1", **alone, **issue("s1", ROLE))
