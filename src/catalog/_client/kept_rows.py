@@ -30,6 +30,7 @@ from catalog._client.renewal import (
     PAUSED_REASON,
     RELEASE_SECONDS,
     new_lease_holder,
+    release_hold,
     release_soon,
 )
 from catalog._cluster.log import log_event
@@ -192,14 +193,19 @@ class KeptRow(Generic[Row]):
             renewal.sleep_until_due = relay.sleep_until_due
         return renewal
 
-    async def _renew(self, relay: RelayClient | None, ttl: float) -> object:
-        """Renew the hold in a fold, or else with the ordinary command."""
+    async def _renew(self, relay: RelayClient | None, ttl: float) -> bool:
+        """Renew the hold, in a fold if possible. Return false if it is gone."""
         if relay is not None:
             token = self._servers().token or ""
             is_renewed = await relay.renew(token, self._holder.id, ttl)
             if is_renewed:
                 return True
-        return await self._change_hold(Holders.renew)
+        try:
+            return await self._servers().do(Holders.renew, self._holder.id)
+        except Denied:  # access control also denies the renewal of a hold that is gone
+            if await self._find_hold() is not None:
+                raise
+            return False
 
     def _end(self, reason: str) -> None:
         """Mark the row as permanently lost."""
@@ -214,15 +220,6 @@ class KeptRow(Generic[Row]):
         self._renewal.lose()
         self._desired.doubt(REMOVED_REASON)
         log_event(WARNING, "row_lost", "%(reason)s. This program writes it again", reason=self.lost)
-
-    async def _change_hold(self, command: Callable[[Holders, str], object]) -> object:
-        """Renew or release the hold. With access control, this is denied once the hold is gone."""
-        try:
-            return await self._servers().do(command, self._holder.id)
-        except Denied:
-            if await self._find_hold() is not None:
-                raise
-            return False
 
     async def _find_hold(self) -> RowHold | None:
         return await self._servers().read(Holders.find, self._holder.id)
@@ -310,7 +307,7 @@ class KeptRow(Generic[Row]):
         try:
             for pause in self._new_pauses():
                 with suppress(*OUTAGE_ERRORS):
-                    await self._change_hold(Holders.release)
+                    await release_hold(self._servers(), self._holder.id)
                     return
                 await trio.sleep(pause)
         except QuorumError as error:

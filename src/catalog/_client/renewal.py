@@ -1,4 +1,4 @@
-"""The renewal and release logic shared by sessions and kept rows."""
+"""The renewal and release logic shared by sessions, kept rows and services without an agent."""
 
 from __future__ import annotations
 
@@ -9,8 +9,11 @@ from typing import Final, TypeAlias
 
 import trio
 
+from catalog._calls.servers import Servers
 from catalog._cluster.log import log_event
-from catalog.errors import QuorumError
+from catalog._registry.access.values import ANONYMOUS
+from catalog._registry.kept_rows import Holders
+from catalog.errors import Denied, QuorumError
 from quorumkit._tasks.leased import LeaseHolder
 
 Renew: TypeAlias = Callable[[], Awaitable[object]]
@@ -66,3 +69,12 @@ async def release_soon(
         return
     with suppress(RuntimeError):  # the client is closing, so the lease ends anyway
         nursery.start_soon(release)
+
+
+async def release_hold(servers: Servers, holder_id: str) -> None:
+    """Release a block's hold, even if its token has expired: the holder's secret is enough."""
+    try:
+        await servers.do(Holders.release, holder_id)
+    except Denied:
+        with suppress(Denied):  # the hold is already gone
+            await servers.with_token(ANONYMOUS.secret).do(Holders.release, holder_id)

@@ -12,6 +12,7 @@ from attrs import Factory, define, evolve
 
 import quorum
 from catalog import WRITE, BaseRegistry, Holder, KeptTable, Need, RowLost, needs
+from catalog._registry.access.part import Tokens
 from catalog.testing import open_cluster
 from quorum.batteries import Table
 from tests.catalog.agent.access.test_custom_features import DENY, ROOT, grant
@@ -101,3 +102,15 @@ async def test_required_permissions_may_depend_on_a_row_that_the_command_removes
         worker = await grant(agent, {"gpus": "write"})
         async with worker.keep(Gpus.accept, "code", exclusive=True):
             await trio.sleep(3 * TTL)
+
+
+@pytest.mark.parametrize("exclusive", [False, True])
+async def test_a_block_removes_its_row_even_with_a_deleted_token(exclusive, autojump_clock):
+    """The holder's secret is enough, as for a `registered` block."""
+    async with protected() as cluster:
+        agent = cluster.nodes["c1"]
+        worker = await grant(agent, {"gpus": "write"})
+        token = await worker.read(Tokens.resolve)
+        async with worker.keep(Gpus.offer, Model.H100, exclusive=exclusive):
+            await agent.with_token(ROOT).do(Tokens.delete_token, token.accessor)
+        assert await agent.read(Gpus.listed) == []
