@@ -165,6 +165,16 @@ class Site:
                 tagged = evolve(instance.service, tags=["foreign"])
                 await server.do(Services.register_service, instance.node.name, tagged)
 
+    async def can_agent_notice_silence(self) -> bool:
+        """Return false if a block owes heartbeats, but a newer definition has removed its check.
+
+        The block's connection still proves to an agent that it lives. The servers have only its
+        TTL, so they drop the instance until the next heartbeat.
+        """
+        instances = (await self.cluster.nodes["s1"].lookup("agent", healthy=False)).instances
+        has_check = any(check.kind == "ttl" for instance in instances for check in instance.checks)
+        return has_check or not any(block.is_checked for block in self.blocks)
+
     async def compare(self) -> None:
         await trio.sleep(0.3)  # an agent writes a status after it has answered
         assert await self._view("agent") == await self._view("servers")
@@ -321,7 +331,8 @@ class BothRoutes(RuleBasedStateMachine):
             other = lambda route: Service(f"not-{route}", "other", ADDRESSES[route], 80)
             self.run(self.site.close, self.run(self.site.open, "C", other))
             self.run(trio.sleep, 5)
-        self.run(self.site.compare)
+        if fault != "silence" or self.run(self.site.can_agent_notice_silence):
+            self.run(self.site.compare)
         self.run(lambda: self.site.send_heartbeats(as_sidecar=True))
 
     def _call(self, name, action):

@@ -33,7 +33,6 @@ from catalog._registry.access.values import Enforcement, configured_enforcement
 from catalog.errors import AccessDisabled, QuorumError, StartError
 from quorumkit._tasks.backoff import pauses
 
-RETRY_SECONDS: Final = 0.5
 FILE: Final = "enforcement.json"
 GOSSIP_FILE: Final = "gossip-services.json"
 RETRY_SECONDS: Final = (0.25, 0.5)

@@ -49,7 +49,6 @@ from quorumkit._net.addresses import Address
 from quorumkit._net.cluster_ids import split_id
 from quorumkit._tasks.nursery import background_tasks
 
-RETRY_SECONDS = 0.5
 RESET_FILE: Final = "acl-bootstrap-reset"
 """To allow another bootstrap, write the last one's index to this file in the leader's directory."""
 FIRST_REPLICATION_SECONDS: Final = 2.0
