@@ -49,7 +49,7 @@ class Member:
     """The UUID of the member's node."""
 
     def visible_to(self, caller: Caller) -> Member | None:
-        """See `Caller.visible`."""
+        """Return this member if the caller may read its node; see `Caller.visible`."""
         return self if caller.may_read("node", self.name) else None
 
 

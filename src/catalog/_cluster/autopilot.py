@@ -107,7 +107,9 @@ class HealthTracker:
 
     def stable(self, name: str, *, now: float) -> float:
         """Return for how many seconds a server has been healthy without interruption."""
-        return now - self._periods[name].started_at if self.healthy(name) else 0.0
+        if not self.healthy(name):
+            return 0.0
+        return now - self._periods[name].started_at
 
 
 class Decision(NamedTuple):
@@ -154,9 +156,11 @@ def _remove_departed(
 ) -> Decision | None:
     """Remove all servers that have left, unless that leaves no healthy majority."""
     departed = [name for name in members.everyone if states[name].status is GossipStatus.LEFT]
+    if not departed:
+        return None
     remaining = without(members, *departed)
-    is_safe = remaining.voters == members.voters or _has_healthy_majority(remaining.voters, states)
-    if not (departed and is_safe):
+    removes_voters = remaining.voters != members.voters
+    if removes_voters and not _has_healthy_majority(remaining.voters, states):
         return None
     return Decision(remaining, "; ".join(f"{name} has left: it is removed" for name in departed))
 
@@ -164,9 +168,11 @@ def _remove_departed(
 def _remove_learners(
     members: quorum.lowlevel.Members, states: Mapping[str, ServerState], config: AutopilotConfig
 ) -> Decision | None:
-    """Remove a learner that gossip has lost."""
+    """Remove a learner that has failed, has lost its data, or is unknown to gossip."""
+    if not config.remove_lost:
+        return None
     for name in members.learners:
-        if config.remove_lost and states[name].status in (GossipStatus.LOST, GossipStatus.UNKNOWN):
+        if states[name].status in (GossipStatus.LOST, GossipStatus.UNKNOWN):
             return Decision(without(members, name), f"{name} is lost: the learner is removed")
     return None
 
@@ -186,13 +192,15 @@ def _promote(
     stable_min = max([config.stable_seconds, *contact_ages])
     for name in members.learners:
         state = states[name]
-        if not (state.eligible and state.healthy and state.stable >= stable_min):
+        is_stable = state.healthy and state.stable >= stable_min
+        if not (state.eligible and is_stable):
             continue
         promoted = evolve(without(members, name), voters=[*members.voters, name])
         reason = f"{name} has been healthy for {state.stable:.0f} s: it becomes a voter"
         if silent_voters:
-            promoted = without(promoted, silent_voters[0])
-            reason = f"{reason} instead of {silent_voters[0]}, which is lost"
+            replaced = silent_voters[0]
+            promoted = without(promoted, replaced)
+            reason = f"{reason} instead of {replaced}, which is lost"
         if len(promoted.voters) <= SERVERS_MAX and _has_healthy_majority(promoted.voters, states):
             return Decision(promoted, reason)
     return None
@@ -212,4 +220,4 @@ def _add_learner(
 def _has_healthy_majority(voters: Iterable[str], states: Mapping[str, ServerState]) -> bool:
     """Return whether a majority of these voters is healthy."""
     health = [states[name].healthy for name in voters]
-    return 2 * sum(health) > len(health)
+    return health.count(True) > len(health) // 2

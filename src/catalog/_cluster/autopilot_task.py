@@ -86,7 +86,7 @@ class Autopilot:
             )
 
     async def _watch_leader_changes(self) -> None:
-        """Record when the leader is lost, for `outage`."""
+        """Record the time whenever this server loses its leader, so that `outage` can report it."""
         role_state = None
         with suppress(quorum.Stopped):
             while True:
@@ -96,7 +96,10 @@ class Autopilot:
                     self._leader_lost_at = trio.current_time()
 
     async def _log_quorum_loss(self) -> None:
-        """Log a reason for a missing leader that only gossip shows: a majority has no data."""
+        """Log an error while there is no leader because a majority has lost its data.
+
+        Raft cannot detect this situation; only gossip shows it.
+        """
         outage = Outage()
         while True:
             with trio.move_on_after(QUORUM_LOSS_CHECK_SECONDS):
@@ -111,9 +114,10 @@ class Autopilot:
                 )
 
     async def _watch_exclusion(self) -> None:
-        """While this server has no leader, ask whether there is one that does not admit it.
+        """While this server has no leader, ask the others whether their leader excludes it.
 
-        The leader does not call instead, because then anybody could write to this server's log.
+        The excluded server must ask. If the leader pushed the reason instead, anybody could make
+        this server log arbitrary messages.
         """
         while True:
             await trio.sleep(QUORUM_LOSS_CHECK_SECONDS)
@@ -153,7 +157,7 @@ class Autopilot:
             return await self._change_members(remaining)
 
     async def transfer(self, to: str | None = None) -> str:
-        """Transfer leadership to another voter; return its name."""
+        """Transfer leadership to the voter `to`, by default the `successor`; return its name."""
         check_leader(self._server)
         successor = self.successor() if to is None else to
         if successor is None:
@@ -181,14 +185,11 @@ class Autopilot:
                 log_event(INFO, "transfer_failed", text, server=self._server.name, error=str(error))
 
     def successor(self) -> str | None:
-        """Return the live voter with the right state and the longest log, to lead next."""
+        """Return the best next leader: the live voter with the longest log, unless it diverged."""
         statistics = self._server.statistics()
         voters = statistics.members.voters
-        candidates = [
-            (index, name)
-            for name, index in statistics.match
-            if name in voters and name in self._agents.servers and name not in statistics.diverged
-        ]
+        eligible = (set(voters) & self._agents.servers.keys()).difference(statistics.diverged)
+        candidates = [(index, name) for name, index in statistics.match if name in eligible]
         if not candidates:
             return None
         _, name = max(candidates)
@@ -199,7 +200,12 @@ class Autopilot:
         statistics = self._server.statistics()
         members = statistics.members
         peers = tuple(
-            Peer(name, self._address(name), members.is_voter(name), name == statistics.leader)
+            Peer(
+                name,
+                self._address(name),
+                voter=members.is_voter(name),
+                leader=name == statistics.leader,
+            )
             for name in members.everyone
         )
         return PeersReport(statistics.members_index, peers)
@@ -221,7 +227,8 @@ class Autopilot:
         healthy = {server.name for server in servers if server.healthy}
         healthy_voters = healthy & measured_voters & set(members.voters)
         majority = len(members.voters) // 2 + 1
-        expected_voters = min(max(config.voters_min, len(members.everyone)), SERVERS_MAX)
+        expected_servers = max(config.voters_min, len(members.everyone))
+        expected_voters = min(expected_servers, SERVERS_MAX)
         return HealthReport(
             healthy=not self._agents.conflicting and healthy.issuperset(members.everyone),
             failure_tolerance=len(healthy_voters) - majority,
@@ -233,9 +240,12 @@ class Autopilot:
     def _server_health(
         self, name: str, problem: str, statistics: quorum.lowlevel.Statistics
     ) -> ServerHealth:
+        """Return the report on one server. `problem` is empty if its probe found none."""
         now = trio.current_time()
-        since = self._tracker.since(name)
-        stable = now - since if since is not None and self._server.is_leader else 0.0
+        changed_at = self._tracker.since(name)
+        stable = 0.0
+        if self._server.is_leader and changed_at is not None:
+            stable = now - changed_at
         match_indexes = {**dict(statistics.match), self._server.name: statistics.last_index}
         contact_times = {**dict(statistics.contacts), self._server.name: now}
         # Until a server has answered, its contact time is only when the leader began to send.
@@ -267,20 +277,23 @@ class Autopilot:
         else:
             since = f" for {now - self._leader_lost_at:.0f} s"
         voters = self._members.voters
-        missing = [f"{name} {why}" for name in voters if (why := self._why_cannot_vote(name))]
+        reasons = {name: self._why_cannot_vote(name) for name in voters}
+        missing = ", ".join(f"{name} {reason}" for name, reason in reasons.items() if reason)
+        voter_names = ", ".join(voters) or "unknown"
         parts = [
             f"the servers have had no leader{since}",
-            f"voters: {', '.join(voters) or 'unknown'}",
-            ", ".join(missing) or "all of them respond, so they should elect one soon",
+            f"voters: {voter_names}",
+            missing or "all of them respond, so they should elect one soon",
         ]
-        if diagnosis := self._describe_quorum_loss() or self._own_status.exclusion:
+        diagnosis = self._describe_quorum_loss() or self._own_status.exclusion
+        if diagnosis:
             parts.append(diagnosis)
         return "; ".join(parts)
 
     def _amend_statistics(
         self, statistics: quorum.lowlevel.Statistics
     ) -> quorum.lowlevel.Statistics:
-        """Add what `quorum.health` needs, and only the autopilot and gossip know."""
+        """Add the facts that `quorum.health` needs, but that only the autopilot and gossip know."""
         lost = statistics.lost
         if not lost and not statistics.leader:
             lost = self._majority_without_data(statistics.members)
@@ -307,18 +320,23 @@ class Autopilot:
             if self._is_alive(name) and not self._servers[name].metadata.in_raft
         )
         others_are_majority = 2 * len(empty) < len(members.voters)
-        return empty if members.cluster_id and not others_are_majority else ()
+        is_bootstrapping = not members.cluster_id  # then no voter has had any data to lose
+        if others_are_majority or is_bootstrapping:
+            return ()
+        return empty
 
     def _why_cannot_vote(self, name: str) -> str:
         """Return why a voter cannot vote according to gossip, or an empty string if it can."""
-        status = GossipStatus.ALIVE if name == self._server.name else self._gossip_status(name)
-        match status:
-            case GossipStatus.ALIVE:  # Raft notices a failure some seconds before gossip does
-                return NO_RESPONSE if name in self._server.statistics().silent else ""
-            case GossipStatus.LEFT:
-                return "has left"
-            case _:
-                return "has lost its data" if self._is_alive(name) else NO_RESPONSE
+        status = self._gossip_status(name)
+        if status is GossipStatus.ALIVE or name == self._server.name:
+            # Raft notices a failure some seconds before gossip does.
+            is_silent = name in self._server.statistics().silent
+            return NO_RESPONSE if is_silent else ""
+        if status is GossipStatus.LEFT:
+            return "has left"
+        if self._is_alive(name):
+            return "has lost its data"
+        return NO_RESPONSE
 
     # Measuring and deciding.
 
@@ -329,13 +347,15 @@ class Autopilot:
             problems = await self._probe_servers()
             compatible = await self._compatible_non_voters(problems)
             async with self._change_lock:
-                decision = decide(self._members, self._server_states(problems, compatible), config)
+                states = self._server_states(problems, compatible)
+                decision = decide(self._members, states, config)
                 if decision is None:
                     break
                 self._log_decision(decision)
                 await self._change_members(decision.members)
         self._log_dead_voters()
-        return (await self.active()).config.interval
+        active = await self.active()
+        return active.config.interval
 
     def _log_decision(self, decision: Decision) -> None:
         """Log a change before it is made; as a warning if it removes a lost server."""
@@ -345,7 +365,7 @@ class Autopilot:
         log_event(level, "autopilot", "autopilot: %(change)s", change=decision.reason)
 
     def _log_dead_voters(self) -> None:
-        """Warn of each voter's failure, because only an operator can tell if it is final."""
+        """Warn about each dead voter, because only an operator can tell whether it will return."""
         dead = sorted(filter(self._is_dead_voter, self._server.statistics().silent))
         self._voter_outages = {name: self._voter_outages.get(name, Outage()) for name in dead}
         for name, outage in self._voter_outages.items():
@@ -355,11 +375,15 @@ class Autopilot:
                 log_event(WARNING, "voter_dead", text, peer=name, reason=reason)
 
     async def _probe_servers(self) -> dict[str, str]:
-        """Ask all servers whether they are ready; return the problem of each, or "", by name."""
+        """Ask all servers whether they are ready, and record the results in the health tracker.
+
+        Return the problem of each server by name, which is an empty string if it is healthy.
+        """
         from quorum import health  # noqa: PLC0415 - a client agent does not load Raft
 
         members = self._members
-        problems = dict.fromkeys(sorted({*members.everyone, *self._servers}), "")
+        names = sorted({*members.everyone, *self._servers})
+        problems = dict.fromkeys(names, "")
 
         async def ask(name: str) -> None:
             reason = self._why_cannot_vote(name) or await self._probe_readiness(name)
@@ -386,16 +410,18 @@ class Autopilot:
 
     async def _call_server(self, name: str, method: Method[..., T], *args: object) -> T | None:
         """Call another server; return `None` if it is unknown or does not answer."""
-        if (server := self._servers.get(name)) is not None:
-            with trio.move_on_after(CALL_SECONDS_MAX), suppress(QuorumError):
-                return await self._connections.call(server.address, method, *args)
+        server = self._servers.get(name)
+        if server is None:
+            return None
+        with trio.move_on_after(CALL_SECONDS_MAX), suppress(QuorumError):
+            return await self._connections.call(server.address, method, *args)
         return None
 
     async def _compatible_non_voters(self, problems: Mapping[str, str]) -> set[str]:
         """Return the non-voting servers that support all of the voters' commands.
 
-        Any other would make the cluster refuse the commands that it lacks, even as a learner. It
-        never gets the log that would stop it, so it asks for the reason.
+        Any other server would make the cluster refuse the commands that it lacks, even as a
+        learner. The reason for excluding it is logged, and is stored for `why_excluded`.
         """
         voters = self._members.voters
         candidates = [
@@ -421,7 +447,10 @@ class Autopilot:
         return compatible
 
     async def _commands_of_all_voters(self) -> set[str]:
-        """Return the commands that all voters have. Only voters of other releases are asked."""
+        """Return the commands that all voters have.
+
+        Voters that run this server's release have its commands, so only the others are asked.
+        """
         statistics = self._server.statistics()
         common = set(self._own_status.command_names)
         for name in statistics.other_releases:
@@ -439,6 +468,11 @@ class Autopilot:
         tracker = self._tracker
         statistics = self._server.statistics()
         contact_times = dict(statistics.contacts)
+        unresponsive = {
+            name
+            for name, problem in problems.items()
+            if problem.endswith((NO_RESPONSE, ADDRESS_TAKEN))
+        }
         return {
             name: ServerState(
                 self._gossip_status(name),
@@ -446,7 +480,7 @@ class Autopilot:
                 stable=tracker.stable(name, now=now),
                 silent=name in statistics.silent,
                 seconds_since_contact=now - contact_times.get(name, now),
-                is_responsive=not problems.get(name, "").endswith((NO_RESPONSE, ADDRESS_TAKEN)),
+                is_responsive=name not in unresponsive,
                 is_missing_commands=name not in compatible,
             )
             for name in sorted({*statistics.members.everyone, *self._servers})
@@ -475,11 +509,11 @@ class Autopilot:
         return name in self._servers and self._servers[name].alive
 
     def _is_dead_voter(self, name: str) -> bool:
-        return (
-            name in self._members.voters and name != self._server.name and not self._is_alive(name)
-        )
+        is_other_voter = name in self._members.voters and name != self._server.name
+        return is_other_voter and not self._is_alive(name)
 
     def _address(self, name: str) -> str:
+        """Return a server's `host:port`, or an empty string if gossip does not know it."""
         agent = self._agents.known.get(name)
         return "" if agent is None else format_address(agent.address)
 
@@ -504,8 +538,10 @@ class Autopilot:
 
 
 def _expected_tolerance(voters: int) -> int:
-    """See `HealthReport.tolerance_expected`, which explains the case of two voters."""
-    return 1 if voters == 2 else (voters - 1) // 2
+    """Return how many failures a cluster with this number of voters should tolerate."""
+    if voters == 2:
+        return 1  # two voters tolerate none, and should always be reported as too few
+    return (voters - 1) // 2
 
 
 def _describe_dead_voter(name: str) -> str:

@@ -107,21 +107,25 @@ def needs(*wanted: Need | NeedsOf) -> Callable[[F], F]:
     fixed = [need for need in wanted if isinstance(need, Need)]
     functions = [(need, _argument_names(need)) for need in wanted if not isinstance(need, Need)]
 
-    def of_call(owner: object, arguments: Mapping[str, Any]) -> list[Need]:
+    def needs_of_call(owner: object, arguments: Mapping[str, Any]) -> list[Need]:
         required = list(fixed)
         for function, names in functions:
             result = function(owner, **{name: arguments[name] for name in names})
-            required += [result] if isinstance(result, Need) else result
+            if isinstance(result, Need):
+                required.append(result)
+            else:
+                required.extend(result)
         return required
 
     def declare(method: F) -> F:
-        named = {name for _, names in functions for name in names}
-        if unknown := sorted(named - inspect.signature(method).parameters.keys()):
+        used_names = {name for _, names in functions for name in names}
+        unknown = sorted(used_names - inspect.signature(method).parameters.keys())
+        if unknown:
             raise TypeError(
                 f"the needs of {method.__qualname__} name {unknown[0]!r}, which is none of its "
                 f"parameters"
             )
-        method.__dict__["needs"] = of_call
+        method.__dict__["needs"] = needs_of_call
         return method
 
     return declare
@@ -133,15 +137,17 @@ def _argument_names(function: NeedsOf) -> list[str]:
 
 
 def needs_of(method: Callable[..., Any], owner: object, arguments: Mapping[str, Any]) -> list[Need]:
-    """Return the permissions for a call of one of the owner's methods, with all its arguments."""
-    if (of_call := getattr(method, "needs", None)) is not None:
-        wanted: list[Need] = of_call(owner, arguments)
-        return wanted
-    return [MANAGE if _is_built_in(method, owner) else UNDECLARED]
+    """Return the permissions that are required to call `owner`'s method with these arguments."""
+    needs_of_call = getattr(method, "needs", None)
+    if needs_of_call is None:
+        default = MANAGE if _is_built_in(method, owner) else UNDECLARED
+        return [default]
+    wanted: list[Need] = needs_of_call(owner, arguments)
+    return wanted
 
 
 def _is_built_in(method: Callable[..., Any], owner: object) -> bool:
-    """Return whether one of our own parts defines or inherits a method, and not the application."""
+    """Return whether a method belongs to a class of `catalog`, rather than to the application."""
     our_classes = (cls for cls in type(owner).__mro__ if cls.__module__.startswith("catalog."))
     is_ours = any(getattr(cls, method.__name__, None) is method for cls in our_classes)
     return is_ours or getattr(owner, "is_built_in", False)
@@ -165,7 +171,7 @@ class Caller:
         return False
 
     def disclose(self) -> None:
-        """Let even an anonymous caller know if the result is `filtered`."""
+        """Allow `filtered` to be true even for an anonymous caller, who is normally not told."""
 
     def may(self, need: Need) -> bool:  # noqa: ARG002
         """Return whether the caller has a permission."""

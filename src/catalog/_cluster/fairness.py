@@ -32,7 +32,7 @@ class Turns:
         self._waiters = trio.lowlevel.ParkingLot()
 
     async def take(self) -> None:
-        """See `take_turn`."""
+        """Take a turn, or wait for a later round if none is left; see `take_turn`."""
         if self._remaining:
             self._consume(1)
         else:
@@ -44,16 +44,22 @@ class Turns:
         self._wake_waiters()
 
     def _wake_waiters(self) -> None:
+        """Give the remaining turns of this round to the tasks that have waited longest."""
         woken = self._waiters.unpark(count=self._remaining)
         self._consume(len(woken))
 
     def _consume(self, count: int) -> None:
-        """Use up turns. Schedule the next round halfway, so that a steady load rarely waits."""
+        """Use up `count` turns of the current round.
+
+        The next round is scheduled once half of the turns are used, so that tasks rarely have to
+        wait under a steady load.
+        """
         half = self._round_size // 2
         was_above_half = self._remaining > half
         self._remaining -= count
         if was_above_half and self._remaining <= half:
-            trio.lowlevel.current_trio_token().run_sync_soon(self._next_round, trio.current_time())
+            token = trio.lowlevel.current_trio_token()
+            token.run_sync_soon(self._next_round, trio.current_time())
 
     def _next_round(self, scheduled_at: float) -> None:
         """Begin a round, and adapt its size to the time that the event loop took to get here."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from logging import INFO, WARNING
 from random import Random
@@ -105,11 +105,11 @@ async def _join_with_retries(
 async def _try_to_join(
     gossip: rumor.Agent, seeds: Sequence[rumor.Seed], *, may_be_first: bool
 ) -> str | None:
-    """Make one attempt to join, and return the reason if it fails.
+    """Make one attempt to join; return `None` if it succeeds, or else the reason.
 
     It also succeeds if another agent has joined this one, because servers that start together may
-    each name one that is not running yet. If an agent that `may_be_first` reaches only itself, it
-    waits for the others to join it.
+    each name one that is not running yet. With `may_be_first`, it even succeeds if the seeds lead
+    only to this agent, which the others will join later.
     """
     try:
         answered = await gossip.join(seeds)
@@ -119,7 +119,16 @@ async def _try_to_join(
         if answered or not seeds or may_be_first:
             return None
         problem = "the address leads only to this agent itself"
-    return problem if len(gossip.members) == 1 else None
+    is_alone = len(gossip.members) == 1
+    return problem if is_alone else None
+
+
+async def try_to_rejoin(
+    gossip: rumor.Agent, addresses: Mapping[str, rumor.Address], *, timeout: float
+) -> None:
+    """Contact former members, given by name, for at most `timeout` seconds. Ignore a failure."""
+    with trio.move_on_after(timeout), suppress(rumor.JoinFailed, rumor.AgentClosed):
+        await gossip.rejoin(addresses)
 
 
 class InboundGossipFilter:
@@ -140,6 +149,7 @@ class InboundGossipFilter:
         gossip.filter_inbound(self._accepts_inbound)
 
     def _accepts_inbound(self) -> bool:
+        """Wake `run` because a call has arrived, and return whether to accept that call."""
         self._was_called.set()
         return self.awaits_former_cluster()
 
@@ -152,9 +162,10 @@ class InboundGossipFilter:
             others = [
                 agent for agent in agents.known.values() if agent.alive and agent is not agents.me
             ]
-            asked = [agent for agent in others if agent.server] or others
-            with trio.move_on_after(ANSWER_SECONDS), suppress(rumor.JoinFailed, rumor.AgentClosed):
-                await self._gossip.rejoin({agent.name: agent.address for agent in asked})
+            servers = [agent for agent in others if agent.server]
+            asked = servers or others
+            addresses = {agent.name: agent.address for agent in asked}
+            await try_to_rejoin(self._gossip, addresses, timeout=ANSWER_SECONDS)
             await trio.sleep(ASK_INTERVAL_SECONDS)
 
 
@@ -181,7 +192,10 @@ async def describe_foreign_seed(
 
 
 async def _ask_datacenter(connections: Connections, seed: rumor.Seed) -> str | None:
-    """Return the data centre of the agent at a seed, if it answers; or raise `OtherCluster`."""
+    """Return the data centre of the agent at a seed, or `None` if no agent answers there.
+
+    Raise `OtherCluster` if the agent belongs to another cluster.
+    """
     try:
         addresses = await resolve(seed)
     except OSError:

@@ -69,7 +69,9 @@ class StoredKeyring(rumor.Keyring):
     def install(self, key: bytes) -> None:
         """See `rumor.Keyring.install`."""
         if self._is_loaded and key not in self.keys:
-            rumor.Keyring(self.primary, *self.keys).install(key)  # raises if that is not possible
+            # Try it on a copy first, so that a key that is refused never reaches the file.
+            trial = rumor.Keyring(self.primary, *self.keys)
+            trial.install(key)
             self._write(self.primary, (*self.keys, key))
         super().install(key)
 
@@ -82,7 +84,8 @@ class StoredKeyring(rumor.Keyring):
     def remove(self, key: bytes) -> None:
         """See `rumor.Keyring.remove`."""
         if key != self.primary:
-            self._write(self.primary, tuple(held for held in self.keys if held != key))
+            remaining = tuple(held for held in self.keys if held != key)
+            self._write(self.primary, remaining)
         super().remove(key)
 
     def save(self) -> None:
@@ -90,14 +93,15 @@ class StoredKeyring(rumor.Keyring):
         self._write(self.primary, self.keys)
 
     def _write(self, primary: bytes, keys: tuple[bytes, ...]) -> None:
+        """Save the keys with `primary` first; raise `rumor.ConfigError` if that fails."""
         others = [key for key in keys if key != primary]
         texts = tuple(base64.b64encode(key).decode() for key in (primary, *others))
         try:
             self._file.save(SavedKeys(self._setting, texts))
         except OSError as error:
+            reason = os.strerror(error.errno or 0)
             raise rumor.ConfigError(
-                f"{self._file} cannot be written ({os.strerror(error.errno or 0)}): the keys are "
-                f"the same as before"
+                f"{self._file} cannot be written ({reason}): the keys are the same as before"
             ) from error
 
 
@@ -114,11 +118,12 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
         if secret := config.read_secret():
             from quorumkit._tls.secret_keys import derive_keys  # noqa: PLC0415 - it needs an extra
 
-            return rumor.Keyring(*derive_keys(secret, "WAN gossip" if wan else "gossip"))
+            purpose = "WAN gossip" if wan else "gossip"
+            return rumor.Keyring(*derive_keys(secret, purpose))
         if config.data_dir is None:
             return None if key is None else rumor.Keyring(key)
-        remedy = "restore it, or move it aside"
-        file = SavedFile(config.data_dir, FILE_WAN if wan else FILE, SavedKeys, remedy)
+        file_name = FILE_WAN if wan else FILE
+        file = SavedFile(config.data_dir, file_name, SavedKeys, "restore it, or move it aside")
         return _load_stored_keyring(file, key, node=config.name)
     except rumor.ConfigError as error:
         raise StartError(f"gossip has no keys: {error}") from error
@@ -136,7 +141,8 @@ def _load_stored_keyring(
 
     setting_has_changed = fingerprint != saved.encrypt
     if configured is None or not setting_has_changed:
-        if configured is not None and configured not in keys:
+        setting_is_outdated = configured is not None and configured not in keys
+        if setting_is_outdated:
             text = (
                 "%(node)s: encrypt is an old key, so the keys in %(file)s are used; set it to the "
                 "current key, or this agent cannot join after losing that file"
@@ -144,7 +150,8 @@ def _load_stored_keyring(
             log_event(WARNING, "key_outdated", text, node=node, file=str(file))
         return StoredKeyring(file, fingerprint, *keys)
 
-    if configured != keys[0]:
+    saved_primary = keys[0]
+    if configured != saved_primary:
         text = "%(node)s: encrypt was changed; it is used instead of %(file)s"
         log_event(WARNING, "key_changed", text, node=node, file=str(file))
     if configured in keys:
@@ -171,7 +178,8 @@ async def change_keys(
     """List or change the keys of a gossip pool.
 
     Without `force`, a change that would lock out a failed member is refused. After a restart of all
-    servers gossip has forgotten those, so `expected` may name the agents that belong to the pool.
+    servers, gossip has forgotten the failed members, so `expected` may return the names of all
+    agents that belong to the pool.
 
     Raises:
         ValueError: gossip is not encrypted, or the key is invalid; nothing was changed.
@@ -180,7 +188,8 @@ async def change_keys(
     """
     if action is not KeyAction.LIST and config.read_secret():  # a restart would undo it
         raise ValueError("the gossip keys come from the secret: replace that instead")
-    if not force and action not in (KeyAction.LIST, KeyAction.INSTALL):
+    may_lock_out = action not in (KeyAction.LIST, KeyAction.INSTALL)
+    if may_lock_out and not force:
         await _check_all_reachable(gossip, expected)
     try:
         if action is KeyAction.LIST:
@@ -200,7 +209,10 @@ async def change_keys(
     except rumor.ConfigError as error:
         raise ValueError(str(error)) from error
     return KeysReport(
-        len(report.held), dict(report.keys), dict(report.primary), tuple(report.silent)
+        members=len(report.held),
+        keys=dict(report.keys),
+        primary=dict(report.primary),
+        silent=tuple(report.silent),
     )
 
 
@@ -210,7 +222,9 @@ async def _check_all_reachable(
     """Raise `Unavailable` if a member has failed, or if gossip does not know an expected one."""
     expected_names = set() if expected is None else set(await expected())
     failed = {name for name, member in gossip.members.items() if member.health is rumor.Health.DEAD}
-    if missing := failed | (expected_names - gossip.members.keys()):
+    unknown = expected_names - gossip.members.keys()
+    missing = failed | unknown
+    if missing:
         raise Unavailable(
             f"gossip does not reach {', '.join(sorted(missing))}: they would be locked out, so "
             f"no key was changed. Wait until `catalog members` shows them alive, or use "

@@ -71,9 +71,12 @@ async def _repeat(
     work: Callable[[], Awaitable[float]],
     wait_change: Callable[[], Awaitable[None]],
 ) -> None:
-    """Repeat the work of one term, once the state is current."""
+    """Run `work` whenever it is due, and retry it with backoff after errors, until cancelled.
+
+    A read barrier precedes the first run, so that the work sees all acknowledged writes.
+    """
     due = trio.Event()
-    is_current = False
+    has_caught_up = False
     random = Random(server.name)  # seeded, so that simulations are deterministic
     outage_delays = pauses(*RETRY_SECONDS_AFTER_OUTAGE, random)
     error_delays = pauses(*RETRY_SECONDS_AFTER_ERROR, random)
@@ -86,11 +89,11 @@ async def _repeat(
     async with background_tasks() as nursery:
         nursery.start_soon(follow_changes)
         while True:
-            due = trio.Event()
+            due = trio.Event()  # a change during the work makes it due again
             try:
-                if not is_current:
+                if not has_caught_up:
                     await server.read_barrier()
-                    is_current = True
+                    has_caught_up = True
                 check_leader(server)
                 seconds = await work()
             except (ProposalError, Stopped) as error:

@@ -54,11 +54,9 @@ class KnownAgents:
     @property
     def bootstrapped(self) -> list[Address]:
         """The addresses of the other live servers that take part in Raft."""
-        return [
-            agent.address
-            for name, agent in self.present.items()
-            if name in self.servers and agent.metadata.in_raft and name != self._gossip.name
-        ]
+        servers = (agent for name, agent in self.present.items() if name in self.servers)
+        others = (server for server in servers if server.name != self._gossip.name)
+        return [server.address for server in others if server.metadata.in_raft]
 
     @property
     def failed_servers(self) -> list[Address]:
@@ -82,11 +80,13 @@ class KnownAgents:
         return agent.address
 
     def is_foreign(self, agent: KnownAgent) -> bool:
-        """Return true for a server with the data of another cluster."""
-        return agent.metadata.in_raft and agent.metadata.cluster_id not in ("", self.identity.id)
+        """Return whether an agent is a server that has the data of another cluster."""
+        metadata = agent.metadata
+        has_data = metadata.in_raft and bool(metadata.cluster_id)
+        return has_data and metadata.cluster_id != self.identity.id
 
     async def wait_change(self) -> None:
-        """Wait until something changes from now on."""
+        """Wait for the next change of the known agents or of the cluster ID."""
         await self._wakeup.wait()
 
     def wake(self) -> None:
@@ -103,17 +103,18 @@ class KnownAgents:
                     self.wake()  # `likely_address` may have changed
 
     def read(self) -> None:
-        """Update the agents from gossip now."""
-        if self._members is self._gossip.members:
+        """Update the known agents from gossip's current member list."""
+        if self._members is self._gossip.members:  # gossip replaces the mapping on every change
             return
         updates = self._decode_changes(self._members, self._gossip.members)
         self._members = self._gossip.members
         if not updates:
             return
         self.known = _with_updates(self.known, updates)
-        present_updates = {
-            name: agent if agent and _is_present(agent) else None for name, agent in updates.items()
-        }
+        present_updates = dict(updates)
+        for name, agent in updates.items():
+            if agent is not None and not _is_present(agent):
+                present_updates[name] = None
         self.present = _with_updates(self.present, present_updates)
         if not self.identity.id:
             self._learn_cluster_id()
@@ -129,15 +130,16 @@ class KnownAgents:
             if old.get(name) is not member
         }
         added_count = sum(name not in old for name in updates)
-        has_forgotten_some = len(old) + added_count > len(new)  # faster than comparing the names
-        if has_forgotten_some:
+        some_are_gone = len(old) + added_count > len(new)  # faster than comparing the names
+        if some_are_gone:
             updates |= dict.fromkeys(old.keys() - new.keys(), None)
         return {name: agent for name, agent in updates.items() if agent != self.known.get(name)}
 
     def _learn_cluster_id(self) -> None:
         """Adopt the cluster ID that the members publish, preferring live ones and then servers.
 
-        Only the part that a recovery keeps is taken; see `recoveries` for the rest.
+        A recovery appends a suffix to the ID. Gossip can be forged, so the suffix is dropped here,
+        and is learned from a handshake instead; see `catalog._cluster.recoveries`.
         """
         agents = sorted(self.known.values(), key=lambda agent: (not agent.alive, not agent.server))
         for agent in agents:
@@ -157,9 +159,9 @@ class KnownAgents:
         return KnownAgent(member.name, member.address, MEMBER_HEALTH[member.health], metadata)
 
     def _classify_servers(self) -> None:
-        """Update `servers` and `conflicting`, after the members or the cluster ID have changed."""
-        # Gossip gets only the part of the ID that a recovery keeps. So the old servers stay in the
-        # pool, and hear of the recovery.
+        """Update all that depends on the members and on the cluster ID, and wake the waiters."""
+        # Gossip gets the ID without the suffix that a recovery appends. So the old servers stay in
+        # the pool, and hear of the recovery.
         if self.identity.id:
             base_id, _ = split_id(self.identity.id)
             self._gossip.set_cluster_id(base_id)
@@ -167,16 +169,19 @@ class KnownAgents:
         # Until gossip notices that a server has failed, another agent may have taken over its
         # address. If that agent forwards requests itself, they would go round in circles. So such
         # addresses are left out.
-        forwarding = {
+        forwarders = {
             agent.address: agent.name
             for agent in self.present.values()
             if agent.alive and not agent.metadata.in_raft
         }
+
+        def has_lost_address(server: KnownAgent) -> bool:
+            return server.address in forwarders and forwarders[server.address] != server.name
+
         self.servers = {
             server.name: server.address
             for server in alive_servers
-            if not self.is_foreign(server)
-            and forwarding.get(server.address, server.name) == server.name
+            if not self.is_foreign(server) and not has_lost_address(server)
         }
         self.conflicting = tuple(server.name for server in alive_servers if self.is_foreign(server))
         self.advertise_access_control = any(
@@ -195,12 +200,14 @@ def _is_present(agent: KnownAgent) -> bool:
 def _with_updates(
     agents: Mapping[str, KnownAgent], updates: Mapping[str, KnownAgent | None]
 ) -> dict[str, KnownAgent]:
-    """Return a sorted copy with some agents replaced, added or, for `None`, removed."""
+    """Return a copy of `agents` with the updates, sorted by name. `None` removes an agent."""
     updated = dict(agents)
     for name, agent in updates.items():
         if agent is None:
             updated.pop(name, None)
         else:
             updated[name] = agent
-    has_new_names = any(agent and name not in agents for name, agent in updates.items())
-    return dict(sorted(updated.items())) if has_new_names else updated
+    has_new_names = any(name in updated and name not in agents for name in updates)
+    if has_new_names:  # otherwise the copy is still sorted
+        return dict(sorted(updated.items()))
+    return updated

@@ -81,10 +81,13 @@ class AgentMetadata:
         if self.access_control:
             meta["acl"] = "1"
         meta |= {USER_PREFIX + key: text for key, text in self.meta.items()}
-        with_version = meta | ({"v": self.version} if self.version else {})
+        with_version = dict(meta)
+        if self.version:
+            with_version["v"] = self.version
         try:
             encode_meta(with_version)
-        except rumor.TooLarge:  # settings that 0.11 accepts must not prevent an upgrade
+        except rumor.TooLarge:
+            # Omit the version, so that settings that fit in 0.11 do not prevent an upgrade.
             return meta
         return with_version
 
@@ -148,7 +151,7 @@ class KnownAgent:
 
     @property
     def alive(self) -> bool:
-        """True if requests may be sent to the agent; a suspect may be alive."""
+        """True if requests may be sent to the agent, which includes a suspected one."""
         return self.health.alive
 
     @property

@@ -33,7 +33,10 @@ async def spread_recoveries(
     *,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Run until cancelled, but first verify any recovery that gossip has already reported."""
+    """Call agents with a newer or older cluster ID, so that all of them learn of a recovery.
+
+    The task counts as started once it has called the agents that already publish a newer ID.
+    """
     random = Random(agents.me.name)
     addresses = _choose(agents, random, include_outdated=False)
     await _call_all(connections, addresses, DIAL_SECONDS_MAX + ROUND_SECONDS)
@@ -41,7 +44,8 @@ async def spread_recoveries(
     while True:
         # Servers also call those who are behind, because gossip ignores a recovered server at a
         # new address until the old address counts as failed.
-        if addresses := _choose(agents, random, include_outdated=agents.me.server):
+        addresses = _choose(agents, random, include_outdated=agents.me.server)
+        if addresses:
             await _call_all(connections, addresses, ROUND_SECONDS)
             await trio.sleep(ROUND_SECONDS)
         else:
@@ -55,7 +59,8 @@ def _choose(agents: KnownAgents, random: Random, *, include_outdated: bool) -> l
     others = [agent for agent in present if agent.alive and agent.metadata.cluster_id != our_id]
     random.shuffle(others)  # or agents that never answer would fill every round
     newer = [agent for agent in others if succeeds(agent.metadata.cluster_id, our_id)]
-    chosen = sorted(newer, key=lambda agent: not agent.server)[:ASKED_MAX]
+    newer.sort(key=lambda agent: not agent.server)  # servers first
+    chosen = newer[:ASKED_MAX]
     if include_outdated:
         older = [agent for agent in others if succeeds(our_id, agent.metadata.cluster_id)]
         # Old servers must stop soon, but never publish the new ID, so they have their own quota.

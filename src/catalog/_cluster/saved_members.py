@@ -18,6 +18,7 @@ from catalog._cluster.agent_info import MemberHealth
 from catalog._cluster.config.addresses import parse_address
 from catalog._cluster.config.agent import AgentConfig
 from catalog._cluster.config.saved_files import SavedFile
+from catalog._cluster.join import try_to_rejoin
 from catalog._cluster.members import KnownAgents
 from catalog.errors import StartError
 from quorumkit._net.addresses import format_address
@@ -53,6 +54,7 @@ class SavedMembers:
             self._load()
 
     def _load(self) -> None:
+        """Read the file, but ignore it if it was written for another gossip pool."""
         saved = self._file.load()
         if saved is not None and saved.pool == self._config.pool:
             self.addresses = {name: parse_address(text) for name, text in saved.addresses.items()}
@@ -65,12 +67,12 @@ class SavedMembers:
         *,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Call the saved members while alone; then keep the file current until cancelled."""
-        await self._rejoin(gossip)
+        """Contact the saved members until another member is known, then keep the file current."""
+        await self._rejoin_if_alone(gossip)
         task_status.started()
         while self._should_rejoin(gossip):
             await trio.sleep(REJOIN_SECONDS)
-            await self._rejoin(gossip)
+            await self._rejoin_if_alone(gossip)
         if self._file.directory is not None:
             await self._keep_saving(agents)
 
@@ -89,15 +91,19 @@ class SavedMembers:
 
     def _should_rejoin(self, gossip: rumor.Agent) -> bool:
         """Return whether this agent is alone, and has saved members to call."""
-        return bool(self.addresses) and len(gossip.members) == 1
+        is_alone = len(gossip.members) == 1
+        return is_alone and bool(self.addresses)
 
-    async def _rejoin(self, gossip: rumor.Agent) -> None:
+    async def _rejoin_if_alone(self, gossip: rumor.Agent) -> None:
         if self._should_rejoin(gossip):
-            with trio.move_on_after(REJOIN_SECONDS), suppress(rumor.JoinFailed, rumor.AgentClosed):
-                await gossip.rejoin(self.addresses)
+            await try_to_rejoin(gossip, self.addresses, timeout=REJOIN_SECONDS)
 
     def _choose(self, agents: KnownAgents) -> dict[str, rumor.Address]:
-        """Prefer servers, live members, and those chosen before, so that writes are rare."""
+        """Return the addresses of the members to save.
+
+        Servers and live members are preferred. Members that are already saved come next, so that
+        the file rarely changes.
+        """
         others = [
             agent
             for agent in agents.present.values()

@@ -35,31 +35,33 @@ class UniqueName:
     async def check(self) -> None:
         """Raise `StartError` if an agent that started earlier has the same name."""
         name = self.gossip.name
-        rival = self.gossip.conflicts.get(name)
-        if rival is not None and await self._is_older(rival):
+        address = self.gossip.conflicts.get(name)
+        if address is not None and await self._has_older_namesake(address):
             raise StartError(
-                f"an agent named {name!r} already runs at {format_address(rival)}, so this one "
+                f"an agent named {name!r} already runs at {format_address(address)}, so this one "
                 f"stops: give it another name, or stop that one"
             )
 
     async def run(self) -> None:
-        """Check again whenever gossip reports a conflict; raise `AgentFailed` if this one loses."""
+        """Repeat `check` whenever gossip reports a conflict; raise `AgentFailed` if it fails."""
         async with self.gossip.subscribe(records=False) as events:
             async for event in events:
-                if isinstance(event, rumor.Conflicted) and event.member.name == self.gossip.name:
-                    try:
-                        await self.check()
-                    except StartError as error:
-                        raise AgentFailed(str(error)) from error
+                if not isinstance(event, rumor.Conflicted) or event.member.name != self.gossip.name:
+                    continue
+                try:
+                    await self.check()
+                except StartError as error:
+                    raise AgentFailed(str(error)) from error
 
-    async def _is_older(self, address: Address) -> bool:
+    async def _has_older_namesake(self, address: Address) -> bool:
         """Return true if an agent with our name runs at this address, and started before us."""
         try:
             with trio.fail_after(ANSWER_SECONDS):
                 info = await self.connections.call(address, AgentStatus.info)
         except (QuorumError, trio.TooSlowError):
             return False  # it is gone, or the address belongs to another cluster now
-        if info.name != self.gossip.name or info.instance == self.status.instance:
+        is_this_agent = info.instance == self.status.instance
+        if is_this_agent or info.name != self.gossip.name:
             return False
         if info.epoch and succeeds(self.connections.identity.id, info.epoch):
             return False  # it is a server from before a recovery

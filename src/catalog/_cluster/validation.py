@@ -23,21 +23,22 @@ _MAPPINGS = (dict, Mapping)  # the test for a `dict` is much faster
 
 def evolve_unchecked(original: T, /, **changes: object) -> T:
     """Copy a frozen attrs value with changes, like `attrs.evolve` but without validation."""
-    kind: Any = original.__class__
-    copy: T = object.__new__(kind)
+    cls: Any = original.__class__
+    copy: T = object.__new__(cls)
     assign = object.__setattr__.__get__(copy)  # bypasses `frozen`; bound once for speed
-    for name in _field_names(kind):
-        assign(name, changes[name] if name in changes else getattr(original, name))
+    for name in _field_names(cls):
+        value = changes[name] if name in changes else getattr(original, name)
+        assign(name, value)
     return copy
 
 
 def validate(value: Any) -> None:
     """Run the validators of all attrs classes in a decoded value, which decoding does not do."""
-    kind = value.__class__
-    if kind in _SCALARS:
+    cls = value.__class__
+    if cls in _SCALARS:
         return
     parts: Iterable[Any]
-    if names := _field_names(kind):
+    if names := _field_names(cls):
         attrs.validate(value)
         parts = [getattr(value, name) for name in names]
     elif isinstance(value, _COLLECTIONS):
@@ -52,5 +53,8 @@ def validate(value: Any) -> None:
 
 
 @per_type
-def _field_names(kind: Any) -> tuple[str, ...]:
-    return tuple(field.name for field in attrs.fields(kind)) if attrs.has(kind) else ()
+def _field_names(cls: Any) -> tuple[str, ...]:
+    """Return the field names of an attrs class, or an empty tuple for any other class."""
+    if not attrs.has(cls):
+        return ()
+    return tuple(field.name for field in attrs.fields(cls))

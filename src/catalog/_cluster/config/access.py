@@ -18,13 +18,14 @@ AUDIT_BYTES_MIN = 4096
 SECRET_LENGTH_MAX = 1024
 
 
-def _check_default(_self: object, attribute: Attribute[Any], value: object) -> None:
+def _check_policy(_self: object, attribute: Attribute[Any], value: object) -> None:
     if value not in POLICIES:
         raise ConfigError(f"acl {attribute.name} must be 'allow' or 'deny', not {value!r}")
 
 
 def _check_secret(_self: object, attribute: Attribute[Any], value: object) -> None:
-    if not isinstance(value, str) or len(value) > SECRET_LENGTH_MAX or not value.isprintable():
+    is_valid = isinstance(value, str) and len(value) <= SECRET_LENGTH_MAX and value.isprintable()
+    if not is_valid:
         raise ConfigError(
             f"acl {attribute.name} must be a string of at most {SECRET_LENGTH_MAX} characters"
         )
@@ -34,14 +35,15 @@ def _secret_field() -> Any:
     return field(default="", repr=False, validator=_check_secret)
 
 
-def _patterns(value: Sequence[str]) -> tuple[str, ...]:
+def _to_patterns(value: Sequence[str]) -> tuple[str, ...]:
+    """Convert `gossip_services` to a tuple. A single string is refused, not split into letters."""
     if isinstance(value, str) or not all(isinstance(item, str) for item in value):
         raise ConfigError(f"acl gossip_services must be a list of names, not {value!r}")
     return tuple(value)
 
 
 def optional_path(value: Path | str | None) -> Path | None:
-    """Convert a setting that names a file."""
+    """Convert an optional setting that names a file or directory to an absolute path."""
     if value == "":  # as from an unset variable; `Path` would take the working directory
         raise ConfigError("the path of a file or directory is empty: give one, or omit the setting")
     return None if value is None else absolute_path(value)
@@ -60,7 +62,7 @@ class AccessConfig:
     """Check the token on every request. Like `default_policy`, `report_only` and
     `primary_datacenter`, this only initializes a new cluster; use `catalog acl mode` to change it
     later."""
-    default_policy: str = field(default="allow", validator=_check_default)
+    default_policy: str = field(default="allow", validator=_check_policy)
     """The decision when no rule matches: `allow` or `deny`. It never grants access to tokens and
     policies, nor to snapshots, which contain them."""
     report_only: bool = field(default=False, validator=instance_of(bool))
@@ -80,7 +82,7 @@ class AccessConfig:
     primary_datacenter: str = field(default="", validator=instance_of(str))
     """The data centre that owns the tokens and policies. If empty, this data centre keeps its
     own."""
-    gossip_services: tuple[str, ...] = field(default=(), converter=_patterns)
+    gossip_services: tuple[str, ...] = field(default=(), converter=_to_patterns)
     """Names of the services that may use gossip replication, such as `web` or `cache-*`. If empty,
     the servers' list applies. No server checks their instances: every agent with the gossip key can
     add one."""
@@ -107,4 +109,6 @@ class AccessConfig:
 
     def allows_gossip(self, service: str) -> bool:
         """Return true if a service of this name may use gossip replication."""
-        return not self.enabled or any(fnmatchcase(service, glob) for glob in self.gossip_services)
+        if not self.enabled:
+            return True
+        return any(fnmatchcase(service, glob) for glob in self.gossip_services)

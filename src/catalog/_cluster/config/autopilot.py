@@ -16,8 +16,8 @@ from catalog.limits import check_count, check_interval, check_number
 SECONDS = (check_number, check_interval)
 
 
-def _float(value: Any) -> Any:
-    """Return whole seconds as a float, as decoding does."""
+def _int_to_float(value: Any) -> Any:
+    """Convert an `int` to a `float`, as decoding does. Leave other values to the validators."""
     return float(value) if value.__class__ is int else value
 
 
@@ -25,9 +25,9 @@ def _float(value: Any) -> Any:
 class AutopilotConfig:
     """The autopilot's configuration."""
 
-    interval: float = field(default=2.0, converter=_float, validator=SECONDS)
+    interval: float = field(default=2.0, converter=_int_to_float, validator=SECONDS)
     """Seconds between server health checks."""
-    stable_seconds: float = field(default=10.0, converter=_float, validator=SECONDS)
+    stable_seconds: float = field(default=10.0, converter=_int_to_float, validator=SECONDS)
     """How long a learner must stay healthy before it is promoted to voter, in seconds."""
     remove_lost: bool = field(default=True, validator=instance_of(bool))
     """Replace lost voters with new ones, and remove lost learners."""

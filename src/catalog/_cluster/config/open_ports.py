@@ -19,7 +19,9 @@ def check_protection(config: AgentConfig) -> None:
     if is_insecure or config.read_secret():
         for warning in agent_warnings(config):
             log_event(WARNING, "unsafe_settings", "%(reason)s", reason=warning)
-    elif refusal := next(_refusals(config), None):
+        return
+    refusal = next(_refusals(config), None)
+    if refusal is not None:
         raise ConfigError(refusal)
 
 

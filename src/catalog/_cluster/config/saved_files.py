@@ -41,7 +41,9 @@ class SavedFile(Generic[T]):
     """The advice for the operator if the file is damaged."""
 
     def __str__(self) -> str:
-        return str((self.directory or Path()) / self.name)
+        if self.directory is None:
+            return self.name
+        return str(self.directory / self.name)
 
     def load(self) -> T | None:
         """Return the value; `None` if there is no file. See `read_saved` for the errors."""
@@ -59,12 +61,14 @@ class SavedFile(Generic[T]):
         if self.directory is None:
             return
         plain = _converter().unstructure(value, self.kind)
-        text = json.dumps({"format": FORMAT} | plain, indent=2) if self._is_json else plain
-        self.directory.mkdir(0o700, parents=True, exist_ok=True)
+        text = plain
+        if self._is_json:
+            text = json.dumps({"format": FORMAT} | plain, indent=2)
+        self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_durably(self.directory / self.name, f"{text}\n".encode(), mode=0o600)
 
     async def try_to_save(self, value: T) -> bool:
-        """Save a cache, in a thread. After an error, log it and return false."""
+        """Like `save`, but in a thread. If that fails, log the error and return false."""
         try:
             await trio.to_thread.run_sync(self.save, value)
         except OSError as error:
@@ -106,6 +110,7 @@ def read_saved(path: Path, parse: Callable[[bytes], T], remedy: str) -> T | None
 
 @cache
 def _converter() -> Converter:
+    """Return the converter between saved values and plain data; it never coerces a scalar."""
     converter = Converter(detailed_validation=False, omit_if_default=True)
     converter.register_unstructure_hook(UUID, str)
     converter.register_structure_hook(UUID, lambda text, _: UUID(text))

@@ -71,7 +71,8 @@ def check_own_certificate(tls: quorum.Tls, names: Iterable[str]) -> datetime:
     try:
         present, expires = tls.certificates.inspect_own()
     except ssl.SSLError as error:
-        why = getattr(error, "verify_message", "") or error.reason or str(error)
+        verify_message = getattr(error, "verify_message", "")  # only a failed verification has one
+        why = verify_message or error.reason or str(error)
         raise ConfigError(
             f"other agents will not accept the certificate {tls.cert}: {why}"
         ) from error
@@ -87,20 +88,21 @@ def check_own_certificate(tls: quorum.Tls, names: Iterable[str]) -> datetime:
 def check_names(stream: trio.abc.Stream, names: Iterable[str]) -> None:
     """Raise `ProtocolError` unless the peer's certificate contains all of these names.
 
-    Only certificate files are checked.
+    Any peer passes if the connection uses the cluster's secret, or no TLS.
     """
     if not isinstance(stream, TlsStream) or uses_secret(stream):
         return
     present = certificate_names(stream)
     for name in names:
         if name not in present:
-            raise _lacks_name(present, name)
+            raise _missing_name_error(present, name)
 
 
 def check_role(stream: trio.abc.Stream, roles: tuple[str, ...], datacenter: str = "") -> None:
-    """Raise `ProtocolError` unless the other end's certificate has one of these roles.
+    """Raise `ProtocolError` unless the peer's certificate has one of these roles.
 
-    Without a `datacenter` any one is accepted. Only certificate files are checked.
+    If `datacenter` is empty, the role may be for any data centre. Any peer passes if the connection
+    uses the cluster's secret, or no TLS.
     """
     if not isinstance(stream, TlsStream) or uses_secret(stream):
         return
@@ -108,13 +110,14 @@ def check_role(stream: trio.abc.Stream, roles: tuple[str, ...], datacenter: str 
     for name in names:
         if match := ROLE_NAME.fullmatch(name):
             role, role_datacenter = match.groups()
-            if role in roles and datacenter in ("", role_datacenter):
+            datacenter_matches = not datacenter or role_datacenter == datacenter
+            if role in roles and datacenter_matches:
                 return
-    wanted = " or ".join(role_name(role, datacenter or "<datacenter>") for role in roles)
-    raise _lacks_name(names, wanted)
+    shown_datacenter = datacenter or "<datacenter>"
+    wanted = " or ".join(role_name(role, shown_datacenter) for role in roles)
+    raise _missing_name_error(names, wanted)
 
 
-def _lacks_name(present: Iterable[str], wanted: str) -> ProtocolError:
-    return ProtocolError(
-        f"the certificate is for {', '.join(present) or 'no name'}: it lacks the name {wanted}"
-    )
+def _missing_name_error(present: Iterable[str], wanted: str) -> ProtocolError:
+    names = ", ".join(present) or "no name"
+    return ProtocolError(f"the certificate is for {names}: it lacks the name {wanted}")

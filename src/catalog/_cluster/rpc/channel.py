@@ -51,18 +51,20 @@ class Frame(NamedTuple):
         """Return the frame with its length in front."""
         label = self.label.encode()
         header = HEADER.pack(self.kind, self.number, len(label)) + label
-        return (len(header) + len(self.body)).to_bytes(LENGTH_BYTES) + header + self.body
+        length = len(header) + len(self.body)
+        return length.to_bytes(LENGTH_BYTES) + header + self.body
 
 
 def decode(data: bytes) -> Frame:
-    """Return the frame in `data`, which follows its length; raise `ProtocolError` if invalid."""
+    """Decode a frame without its length prefix; raise `ProtocolError` if it is invalid."""
     if len(data) < HEADER.size:
         raise ProtocolError("a frame is shorter than its header")
     kind, number, label_bytes = HEADER.unpack_from(data)
-    start = HEADER.size + label_bytes
-    if start > len(data):
+    body_start = HEADER.size + label_bytes
+    if body_start > len(data):
         raise ProtocolError("a frame is shorter than its label")
-    return Frame(kind, number, data[HEADER.size : start].decode(errors="replace"), data[start:])
+    label = data[HEADER.size : body_start].decode(errors="replace")
+    return Frame(kind, number, label, data[body_start:])
 
 
 def frame_length(start: Bytes, limit: int) -> int:
@@ -90,10 +92,10 @@ class FrameStream:
     def put(self, *frames: Frame) -> None:
         """Send what the kernel accepts of the frames, and queue the rest; see `wait_writable`."""
         data = b"".join(map(Frame.to_bytes, frames))
-        # Nothing may overtake the bytes that are already queued.
-        unsent = (
-            encrypt_for(self.stream, data) if self._send_buffer else send_now(self.stream, data)
-        )
+        if self._send_buffer:  # nothing may overtake the bytes that are already queued
+            unsent = encrypt_for(self.stream, data)
+        else:
+            unsent = send_now(self.stream, data)
         if unsent:
             self._send_buffer += unsent
             self._has_unsent.set()
@@ -119,7 +121,10 @@ class FrameStream:
             self._senders.unpark_all()
 
     async def receive(self, on_part: Callable[[], None] = lambda: None) -> Frame | None:
-        """Return the next frame, or `None` at the end. Call `on_part` while a large one arrives."""
+        """Return the next frame, or `None` if the peer has closed the stream.
+
+        `on_part` is called each time only a part of the frame has arrived.
+        """
         received = self._receive_buffer
         while True:
             if len(received) >= LENGTH_BYTES:

@@ -32,8 +32,8 @@ class DeltaCodec:
 
 def encode_call(call: AgentCall) -> bytes:
     """Return the body of a call's frame; raise `ProtocolError` if it is too large."""
-    forms = _serializers(call.offer.method)
-    arguments = {name: forms[name].plain(value) for name, value in call.arguments.items()}
+    serializers = _serializers(call.offer.method)
+    arguments = {name: serializers[name].plain(value) for name, value in call.arguments.items()}
     return dumps([call.token, call.datacenter, arguments], CALL_BYTES_MAX)
 
 
@@ -41,26 +41,28 @@ def decode_call(name: str, body: bytes, offers: Mapping[str, Offer]) -> AgentCal
     """Return a call with valid arguments, or raise `ProtocolError`."""
     if (offer := offers.get(name)) is None:
         raise not_offered(name)
-    forms = _serializers(offer.method)
+    serializers = _serializers(offer.method)
     try:
         token, datacenter, plain = load_message(body)
-        arguments = {key: forms[key].typed(value) for key, value in plain.items()}
+        arguments = {key: serializers[key].typed(value) for key, value in plain.items()}
         validate(arguments)
-        return AgentCall(offer, offer.bind((), arguments), str(token), str(datacenter))
+        with_defaults = offer.bind(args=(), kwargs=arguments)
+        return AgentCall(offer, with_defaults, str(token), str(datacenter))
     except Exception as error:
         raise ProtocolError(f"the call of {name} is not valid: {error!r:.300}") from error
 
 
 def encode_result(offer: Offer, result: Any) -> bytes:
     """Return the body of a result's frame; raise `ProtocolError` if it is too large."""
-    return dumps(_serializers(offer.method)["return"].plain(result), RESULT_BYTES_MAX)
+    serializer = _serializers(offer.method)["return"]
+    return dumps(serializer.plain(result), RESULT_BYTES_MAX)
 
 
 def decode_result(offer: Offer, body: bytes) -> Any:
     """Return a result, or raise `ProtocolError`."""
-    form = _serializers(offer.method)["return"]
+    serializer = _serializers(offer.method)["return"]
     try:
-        return form.typed(load_message(body))
+        return serializer.typed(load_message(body))
     except Exception as error:
         raise ProtocolError(f"the result of {offer.name} is not valid: {error!r:.300}") from error
 
@@ -74,7 +76,7 @@ def _serializers(method: Callable[..., Any]) -> dict[str, quorum.Form]:
 
 
 def dumps(plain: object, bytes_max: int) -> bytes:
-    """Return the body of a frame; raise `ProtocolError` if it is too large."""
+    """Encode plain data as CBOR; raise `ProtocolError` if the result exceeds `bytes_max`."""
     data = cbor2.dumps(plain)
     if len(data) > bytes_max:
         raise ProtocolError(f"a message has {len(data)} bytes; the limit is {bytes_max}")

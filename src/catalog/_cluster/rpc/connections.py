@@ -125,7 +125,11 @@ class Connection:
         return bool(self._pending)
 
     async def call(self, name: str, body: bytes, patience: float = inf) -> object:
-        """Send an encoded call, and return its result: encoded, unless it came as a delta."""
+        """Send an encoded call, and return its result; see `Connections.send` for `patience`.
+
+        The result is the encoded body of the response, unless it came as a delta. A delta has
+        already been decoded.
+        """
         await trio.lowlevel.checkpoint_if_cancelled()
         await self._channel.wait_writable()
         if self.ended.is_set():
@@ -136,7 +140,7 @@ class Connection:
         self._pending[number] = pending
         self._channel.put(Frame(CALL, number, name, body))
         try:
-            if patience < inf:
+            if patience < inf:  # otherwise only `_monitor_liveness` detects a silent agent
                 await self._wait_while_responsive(pending, patience)
             else:
                 await pending.ended.wait()
@@ -147,11 +151,14 @@ class Connection:
         return self._result_of(pending)
 
     def _abandon(self, number: int, sent_at: float) -> None:
-        """Cancel a call at the agent. Retire the connection if it has been silent since then."""
+        """Tell the agent to cancel a call that its caller has given up.
+
+        If the agent has sent nothing since the call, the connection may be dead, and is retired.
+        """
         self._channel.put(Frame(CANCEL, number))
         is_silent = self._channel.last_contact <= sent_at
-        is_late = sent_at <= trio.current_time() - LATE_SECONDS
-        if is_silent and is_late:
+        response_is_late = sent_at <= trio.current_time() - LATE_SECONDS
+        if is_silent and response_is_late:
             self.retire()
 
     def _result_of(self, pending: _PendingCall) -> object:
@@ -162,14 +169,18 @@ class Connection:
             )
             lost.last_contact = self._channel.last_contact
             raise lost
-        if not isinstance(pending.answer, Frame):
+        if not isinstance(pending.answer, Frame):  # a delta, which `_handle_frame` has decoded
             return pending.answer
         if pending.answer.kind == FAILURE:
             raise error_of(pending.answer)
         return pending.answer.body
 
     async def _wait_while_responsive(self, pending: _PendingCall, patience: float) -> None:
-        """Wait for an answer. Rounds are counted, because this process may have been paused."""
+        """Wait for an answer; raise `AgentSilent` if nothing arrives for `patience` seconds.
+
+        The wait is divided into rounds. With a single deadline, a pause of this process would look
+        like silence of the agent.
+        """
         silent_rounds = 0
         while silent_rounds < PATIENCE_ROUNDS:
             if silent_rounds == 1:
@@ -179,7 +190,10 @@ class Connection:
                 await pending.ended.wait()
             if pending.ended.is_set():
                 return
-            silent_rounds = silent_rounds + 1 if self._channel.last_contact == last_contact else 0
+            if self._channel.last_contact == last_contact:
+                silent_rounds += 1
+            else:
+                silent_rounds = 0
         raise AgentSilent(f"the agent at {self._address} has been silent for {patience:.1f} s")
 
     def retire(self) -> None:
@@ -213,16 +227,18 @@ class Connection:
     async def _monitor_liveness(self, scope: trio.CancelScope) -> None:
         """Close the connection when it is idle or retired, or when the agent hangs."""
         channel = self._channel
-        pings = 0
+        unanswered_pings = 0
         while self._is_needed():
             last_contact = channel.last_contact
             await trio.sleep(PING_SECONDS)
             is_overdue = self.has_pending_calls and channel.last_contact == last_contact
-            pings = pings + 1 if is_overdue else 0
-            if pings > PINGS_MAX:
-                raise trio.TooSlowError("the agent does not respond")
-            if is_overdue:
+            if not is_overdue:
+                unanswered_pings = 0
+            elif unanswered_pings < PINGS_MAX:
+                unanswered_pings += 1
                 channel.put(Frame(PING))
+            else:
+                raise trio.TooSlowError("the agent does not respond")
         self._is_retired = True
         scope.cancel()
 
@@ -238,7 +254,8 @@ class Connection:
             self._identity.learn(self._peer_cluster_id)
             return
         if self._peer_cluster_id and self._peer_cluster_id != self._identity.id:
-            self._identity.check(self._peer_cluster_id)  # either may have moved on since the call
+            # Since the call was sent, either end may have learned of a recovery.
+            self._identity.check(self._peer_cluster_id)
             self._identity.follow(self._peer_cluster_id)
         answer: object = frame
         if frame.kind == DELTA and self._decode_delta is not None:
@@ -295,13 +312,16 @@ class Connections:
     async def send(self, address: Address, call: AgentCall, *, patience: float = inf) -> Any:
         """Send a call to one agent, and return its result.
 
-        Raise `AgentSilent` if the agent does not even answer a ping for `patience` seconds.
+        Raise `AgentSilent` if the agent does not even answer a ping for `patience` seconds. By
+        default the call waits for as long as the connection stays open.
         """
         body = codec.encode_call(call)
         await self.reach([address])
         connection = self._open_connections[address]
         result = await connection.call(call.offer.name, body, patience)
-        return codec.decode_result(call.offer, result) if isinstance(result, bytes) else result
+        if isinstance(result, bytes):  # still encoded; only a delta is decoded by the connection
+            return codec.decode_result(call.offer, result)
+        return result
 
     async def send_to_any(
         self,
@@ -326,14 +346,16 @@ class Connections:
                     deadline = trio.current_time() + timeout
                 if trio.current_time() >= deadline or self._is_closed:
                     raise NoServers(error.reason) from error.__cause__
-            await trio.sleep_until(min(deadline, trio.current_time() + next(retry_delays)))
+            retry_at = trio.current_time() + next(retry_delays)
+            await trio.sleep_until(min(retry_at, deadline))
             await take_turn()  # or thousands of retries would starve the dial that they wait for
 
     async def reach(self, addresses: Sequence[Address], *, in_order: bool = False) -> Address:
         """Return the first of these agents that is connected, or else the first that answers.
 
-        Each has a head start over the next one; with `in_order`, even over a connected one. Raise
-        `Unreachable` if none answers.
+        The agents are dialed in order, each with a head start over the next one. With `in_order`,
+        an agent is dialed even if a later one is already connected. Raise `Unreachable` if none
+        answers.
         """
         if not in_order and (connected := self._first_connected(addresses)):
             return connected
@@ -345,7 +367,8 @@ class Connections:
             if connected := self._first_connected(candidates):
                 return connected
             attempts.append(self._start_dial(address))
-            head_start = ATTEMPT_DELAY if number < len(addresses) else inf
+            is_last = number == len(addresses)
+            head_start = inf if is_last else ATTEMPT_DELAY
             with trio.move_on_after(head_start):
                 while not all(attempt.has_ended for attempt in attempts):
                     await self._dial_waiters.park()
@@ -354,11 +377,14 @@ class Connections:
         raise _unreachable(attempts)
 
     def expect_balancer(self, address: Address) -> None:
-        """Note that an address which was dialed may lead to several agents; see `Dialer.tries`."""
+        """Record that a previously dialed address may be a load balancer; see `Dialer.tries`."""
         self._dialers[address].tries = BALANCER_TRIES
 
     def avoid(self, address: Address) -> None:
-        """Dial anew for the next call, because a name or a balancer may lead to a better agent."""
+        """Make the next call to this address use a new connection.
+
+        A DNS name or a load balancer may then lead to a different agent.
+        """
         if (connection := self._open_connections.get(address)) is not None:
             connection.retire()
         if (dialer := self._dialers.get(address)) is not None:
@@ -382,7 +408,10 @@ class Connections:
         return stream
 
     async def _wait_to_dial(self) -> None:
-        """Let the clients in one process take turns, or their handshakes would all time out."""
+        """In a client, wait for a turn before dialing.
+
+        If thousands of clients in one process dialed at once, all their handshakes would time out.
+        """
         if self._is_client:
             await take_turn()
 
@@ -451,7 +480,9 @@ class Connections:
     ) -> tuple[trio.abc.Stream, Hello | Exception]:
         if isinstance(raw, trio.SocketStream):
             keep_alive(raw)
-            close_in_children(raw)  # its end tells the agent that an owner has died
+            # The agent detects the death of this process when the socket closes, so a forked child
+            # must not keep it open.
+            close_in_children(raw)
         return await self._handshake.client_handshake(
             purpose, detail, raw, address, relayed=relayed
         )
@@ -474,7 +505,8 @@ def _unreachable(attempts: list[_DialAttempt]) -> Unreachable:
     """Return the error for attempts that have all failed."""
     errors = [attempt.error for attempt in attempts if attempt.error is not None]
     default_reason = "the agent has closed the connection" if attempts else NO_SERVER
-    unreachable = Unreachable("; ".join(map(reason_of, errors)) or default_reason)
+    reasons = "; ".join(map(reason_of, errors))
+    unreachable = Unreachable(reasons or default_reason)
     # Prefer an `OSError` as the cause, because it tells the caller that a retry may help.
     causes = [error.__cause__ for error in errors]
     unreachable.__cause__ = max(causes, key=lambda cause: isinstance(cause, OSError), default=None)

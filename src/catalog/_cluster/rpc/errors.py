@@ -57,6 +57,7 @@ def failure_of(number: int, error: Exception) -> Frame:
 
 
 def _code_and_text(error: Exception) -> tuple[str, str]:
+    """Return an error's code and message on the wire; raise `LookupError` if it has no code."""
     if isinstance(error, errors.Refused):
         return REFUSED + error.code, error.detail
     if isinstance(error, NotLeader | StateDiverged | Superseded):
@@ -76,4 +77,5 @@ def error_of(failure: Frame) -> Exception:
         return errors.CallRefused(text, failure.label.removeprefix(REFUSED))
     if failure.label == "bad-request" and text.startswith(NOT_UPGRADED):
         return errors.NotUpgraded(text.removeprefix(NOT_UPGRADED))
-    return CODES.get(failure.label, errors.QuorumError)(text)
+    error_class = CODES.get(failure.label, errors.QuorumError)  # a later release may add codes
+    return error_class(text)

@@ -35,7 +35,10 @@ class ClusterIdentity:
             await self._changed.wait()
 
     def accepts(self, theirs: str) -> bool:
-        """Return whether an agent with this ID may answer our requests."""
+        """Return whether an agent with this ID may answer our requests.
+
+        It may if it belongs to our cluster or to one recovered from it, or if we know no ID yet.
+        """
         return theirs == self.id or not self.id or succeeds(theirs, self.id)
 
     def check(self, theirs: str) -> None:
@@ -47,12 +50,12 @@ class ClusterIdentity:
             )
 
     def learn(self, theirs: str) -> None:
-        """Adopt this ID if none is known yet, or if it belongs to a successor."""
+        """Adopt this ID if we know none yet, or if its cluster was recovered from ours."""
         if self.accepts(theirs):
             self.replace(theirs)
 
     def follow(self, theirs: str) -> None:
-        """Adopt this ID only if it belongs to a successor, and never as the first one."""
+        """Adopt this ID only if its cluster was recovered from ours; never as our first ID."""
         if self.id and succeeds(theirs, self.id):
             self.replace(theirs)
 

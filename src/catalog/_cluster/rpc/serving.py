@@ -164,8 +164,11 @@ class Serving:
             yield
 
     def _log_closed(self, host: str, error: Exception) -> None:
-        """Rate-limit the warnings for each reason, because a refused caller keeps reconnecting."""
-        reason = str(error) or "too slow"
+        """Log why a connection was closed.
+
+        A refused caller keeps reconnecting, so most repetitions of a reason get level DEBUG.
+        """
+        reason = str(error) or "too slow"  # a timeout has no message
         level = DEBUG
         is_notable = isinstance(error, ProtocolError | HandshakeAborted)
         if is_notable and self._refusals.failed(reason, trio.current_time()):
@@ -194,7 +197,8 @@ class _Calls:
 
     async def run(self, _hello: Hello, accept: Accept) -> None:
         """Serve calls until the caller disconnects or has been idle for too long."""
-        channel = FrameStream(await accept(), codec.CALL_BYTES_MAX + codec.FRAMING_BYTES)
+        stream = await accept()
+        channel = FrameStream(stream, codec.CALL_BYTES_MAX + codec.FRAMING_BYTES)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(channel.write)
             nursery.start_soon(self._close_if_idle, channel, nursery.cancel_scope)
@@ -243,6 +247,7 @@ class _Calls:
             nursery.start_soon(self._respond, channel, frame, scope)
 
     def _why_overloaded(self) -> str | None:
+        """Return why no further call can be accepted now, or `None` if there is room."""
         if len(self._in_flight) >= CALLS_MAX:
             return f"{CALLS_MAX} requests are under way on this connection; back off"
         if self._serving.memory >= MEMORY_BYTES_MAX:
@@ -250,7 +255,10 @@ class _Calls:
         return None
 
     def _end(self, number: int) -> None:
-        """Cancel a call's task, or forget a shared call."""
+        """Cancel a call, if it is still in flight.
+
+        A shared call is also released here. A call with its own task is released by `_respond`.
+        """
         call = self._in_flight.get(number)
         if call is not None:
             call.cancel()
@@ -277,23 +285,27 @@ class _Calls:
             call = codec.decode_call(frame.label, frame.body, self._offers.by_name)
             if call.offer.servers_only:
                 check_role(channel.stream, ("server",))
-            return Result(call, await self._answer(call), deltas={})
+            value = await self._answer(call)
+            return Result(call, value, deltas={})
         except Exception as error:  # noqa: BLE001 - the caller gets any error
             return _failure_frame(frame.number, frame.label, error)
 
     def _response(self, number: int, outcome: Outcome) -> Frame:
         """Encode an outcome. The frame must be sent, because later deltas build on it."""
-        if isinstance(outcome, Frame):
+        if isinstance(outcome, Frame):  # a failure, which may have another caller's number
             return outcome._replace(number=number)
         call, value, deltas = outcome
         try:
-            if self._encode_delta and (delta := self._encode_delta(call, value, deltas)):
-                return Frame(DELTA, number, body=delta)
+            if self._encode_delta is not None:
+                delta = self._encode_delta(call, value, deltas)
+                if delta:
+                    return Frame(DELTA, number, body=delta)
             return Frame(RESULT, number, body=codec.encode_result(call.offer, value))
         except Exception as error:  # noqa: BLE001 - the caller gets any error
             return _failure_frame(number, call.offer.name, error)
 
     def _on_finished(self, call: SharedCall, outcome: Outcome) -> None:
+        """Queue the outcome of a shared call for `_send_shared_results`."""
         self._finished.append((call, outcome))
         self._idle_sender.unpark()
 
@@ -335,7 +347,10 @@ class _Calls:
             channel.put(handshake.hello())
 
     async def _send_first_cluster_id(self, channel: FrameStream) -> None:
-        """Send a client the cluster ID once it is known, because its services tie it there."""
+        """Send a client the cluster ID as soon as this agent knows it.
+
+        The client may have registered services here, and must not move on to another cluster.
+        """
         await self._serving.handshake.identity.wait_known()
         self._send_cluster_id(channel)
 
@@ -347,9 +362,13 @@ class _Calls:
             channel.put(Frame(PING))
 
     async def _close_if_idle(self, channel: FrameStream, scope: trio.CancelScope) -> None:
-        while self._in_flight or trio.current_time() - channel.last_contact < IDLE_SECONDS_MAX:  # noqa: ASYNC110
+        """Cancel `scope` once no call is in flight, and the caller has long been silent."""
+        while True:
+            silent_seconds = trio.current_time() - channel.last_contact
+            if not self._in_flight and silent_seconds >= IDLE_SECONDS_MAX:
+                scope.cancel()
+                return
             await trio.sleep(IDLE_SECONDS_MAX / 2)
-        scope.cancel()
 
 
 @contextmanager

@@ -58,7 +58,7 @@ class SharedCall:
     run: _Run | None = None
 
     def cancel(self) -> None:
-        """Stop waiting. The last caller cancels the run."""
+        """Stop waiting for the outcome, and cancel the run if no other call waits for it."""
         if self.run is not None:
             del self.run.callers[self]
             if not self.run.callers:
@@ -89,12 +89,16 @@ class SharedCalls:
 
     @property
     def joined_count(self) -> int:
-        """The number of calls that wait for a change in the run of another call."""
+        """The number of waiting calls that share the run of an earlier call."""
         runs = (run for run in self._open_runs.values() if run.key.method == self._waits)
         return sum(max(0, len(run.callers) - 1) for run in runs)
 
     def accepts(self, method: str, *, is_alone: bool) -> bool:
-        """Return whether to share a call. A lone read is quicker with a task of its own."""
+        """Return whether a call of `method` should use a shared run.
+
+        `is_alone` means that its connection has no other call in flight. Such a read is not shared,
+        because it is quicker in a task of its own.
+        """
         is_shareable = method == self._waits or (method == self._reads and not is_alone)
         return is_shareable and self._may_share()
 
@@ -116,13 +120,13 @@ class SharedCalls:
         with run.scope:
             await take_turn()
             if run.key.method == self._reads:
-                self._close(run)
+                self._close_to_new_calls(run)
             outcome = await execute()
             for call in run.callers:
                 call.on_finished(call, outcome)
-        self._close(run)
+        self._close_to_new_calls(run)
 
-    def _close(self, run: _Run) -> None:
-        """Let no further call join."""
+    def _close_to_new_calls(self, run: _Run) -> None:
+        """Make later identical calls start a new run instead of joining this one."""
         if self._open_runs.get(run.key) is run:
             del self._open_runs[run.key]

@@ -26,8 +26,9 @@ class Slots:
     @asynccontextmanager
     async def occupy(self, *, for_program: bool) -> AsyncIterator[None]:
         """Hold a slot during the block, or raise `Overloaded`. An eviction cancels the block."""
-        if not self._free.value:
-            if for_program or not self._evictable:
+        if self._free.value == 0:
+            can_evict = not for_program and bool(self._evictable)
+            if not can_evict:
                 raise Overloaded(self._refusal)
             newest, _ = self._evictable.popitem()
             newest.cancel()
