@@ -61,9 +61,9 @@ class Audit:
 
         Args:
             request: what was asked for.
-            accessor: the caller's accessor ID; `None`: its token does not exist.
+            accessor: the caller's accessor ID, or `None` if its token does not exist.
             verdict: what became of the request.
-            reasons: each permission that was checked, with the rule that has decided.
+            reasons: each permission that was checked, with the rule that decided it.
 
         """
         if self._queue is None:
@@ -78,8 +78,12 @@ class Audit:
             "reasons": list(_shortened(reasons)),
         }
         record = logging.makeLogRecord({"msg": json.dumps(line, ensure_ascii=False)})
+        self._enqueue_or_drop(self._queue, record)
+
+    def _enqueue_or_drop(self, queue: Queue[logging.LogRecord], record: logging.LogRecord) -> None:
+        """Queue a line without waiting. Warn when lines start and stop being dropped."""
         try:
-            self._queue.put_nowait(record)
+            queue.put_nowait(record)
         except Full:
             if not self._dropped_lines:
                 text = "the audit log is too slow; lines are missing, and requests go on"
@@ -95,13 +99,15 @@ class Audit:
 def _resource_names(arguments: Mapping[str, object]) -> dict[str, str]:
     """Return the names among the arguments of a call, and in the value that it writes."""
     candidates = [(name, arguments.get(name)) for name in NAMES]
-    for value in map(arguments.get, ("service", "token", "policy", "role")):
-        candidates += [(name, getattr(value, name, None)) for name in NAMES]
+    for parameter in ("service", "token", "policy", "role"):
+        written_value = arguments.get(parameter)
+        candidates += [(name, getattr(written_value, name, None)) for name in NAMES]
     names = {name: text for name, text in candidates if isinstance(text, str)}
     return {name: one_line(text, TEXT_BYTES_MAX) for name, text in names.items()}
 
 
 def _shortened(reasons: Sequence[str]) -> Iterator[str]:
+    """Yield the reasons, each truncated. After `REASONS_BYTES_MAX`, only count the rest."""
     size = 0
     for position, reason in enumerate(reasons):
         if size >= REASONS_BYTES_MAX:

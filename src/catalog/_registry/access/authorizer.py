@@ -61,7 +61,7 @@ class CheckedCaller(Caller):
     def __init__(
         self, bearer: Bearer, *, report_only: bool, report: Callable[[str], None] | None = None
     ) -> None:
-        """`report` gets each denial that report-only mode does not enforce."""
+        """`report` is called with the text of each denial that report-only mode lets pass."""
         super().__init__()
         self.bearer: Bearer = bearer
         self.accessor: str = bearer.accessor
@@ -86,19 +86,20 @@ class CheckedCaller(Caller):
 
     def require(self, *wanted: Need) -> None:
         """See `Caller.require`."""
-        if (need := self.missing(wanted)) is None:
+        if (missing := self.missing(wanted)) is None:
             return
         if (enforced := self._missing_and_enforced(wanted)) is not None:
             raise self._denial(enforced)
         if self._report is not None:
-            self._report(self._describe_denial(need))
+            self._report(self._describe_denial(missing))
 
     def may_read(self, resource: str, name: str = "") -> bool:
         """See `Caller.may_read`."""
         if self.permissions.allows(resource, READ, name):
             return True
         need = Need(resource, READ, name)
-        if self.report_only and self._report is not None and not self._has_filtered:
+        should_report = self.report_only and not self._has_filtered  # only the first hidden row
+        if should_report and self._report is not None:
             self._report(self._describe_denial(need))
         self._has_filtered = True
         return not self._enforces(need)
@@ -116,34 +117,42 @@ class CheckedCaller(Caller):
         return self.permissions.missing(map(self._with_agent_name, wanted))
 
     def verdict(self, wanted: Sequence[Need]) -> Verdict:
-        """Return what `require` does about these permissions."""
+        """Return whether `require` would allow, deny or only report a call with these needs."""
         if self.missing(wanted) is None:
             return "allowed"
-        return "reported" if self._missing_and_enforced(wanted) is None else "denied"
+        if self._missing_and_enforced(wanted) is None:
+            return "reported"
+        return "denied"
 
     def explain(self, wanted: Iterable[Need]) -> list[str]:
-        """Return each permission with the rule that decides about it."""
+        """Describe each permission, together with the rule that allows or denies it."""
         return [
             f"{need}: {self.permissions.explain(need)}"
             for need in map(self._with_agent_name, wanted)
         ]
 
     def _missing_and_enforced(self, wanted: Iterable[Need]) -> Need | None:
-        """Filter first, so that a permission that is not enforced cannot mask one that is."""
+        """Return the first enforced permission that the caller lacks."""
+        # Filter first, so that a permission that is not enforced cannot mask one that is.
         return self.missing(filter(self._enforces, wanted))
 
     def _enforces(self, need: Need) -> bool:
         """Return whether a permission is enforced. Report-only mode still protects the tokens."""
-        return not self.report_only or (need.resource == "acl" and not need.is_default)
+        if not self.report_only:
+            return True
+        return need.resource == "acl" and not need.is_default
 
     def _with_agent_name(self, need: Need) -> Need:
+        """Fill in the name of the called agent, if an `agent` permission names none."""
         is_this_agent = need.resource == "agent" and not (need.name or need.below)
         return evolve_unchecked(need, name=self.agent) if is_this_agent else need
 
     def _denial(self, need: Need) -> Denied:
         hint = IMPLICIT if self.accessor == ANONYMOUS.accessor else ""
         denial = Denied(f"Permission denied: {self._describe_denial(need)}{hint}")
-        return with_code(denial, ErrorCode.NO_OP) if need == ANY_WRITE else denial
+        if need == ANY_WRITE:  # required by commands that have nothing to change
+            return with_code(denial, ErrorCode.NO_OP)
+        return denial
 
     def _describe_denial(self, need: Need) -> str:
         """Describe a denial in Consul's words, by which clients recognise it."""
@@ -181,25 +190,25 @@ class Authorizer:
         return self._audit.enabled
 
     def has_expired(self, expires: float | None) -> bool:
-        """Return true if a token is not valid any more; the leader deletes it in a moment."""
+        """Return whether a token's expiry time has passed. With `None` it never expires."""
         return expires is not None and expires <= self.wall_clock()
 
     def check(self, request: Request, caller: CheckedCaller, wanted: Sequence[Need]) -> None:
-        """Raise `Denied` unless the caller may make a request; log the decision."""
+        """Raise `Denied` unless the caller may make a request. Audit the decision."""
         if self.is_audited:
             verdict = caller.verdict(wanted)
             self._audit.write(request, caller.accessor, verdict, caller.explain(wanted))
         caller.require(*wanted)
 
     def note_unknown(self, request: Request, *, report_only: bool) -> None:
-        """Log a request whose token does not exist."""
+        """Audit a request whose token does not exist. In report-only mode, also report it."""
         verdict: Verdict = "reported" if report_only else "denied"
         self._audit.write(request, None, verdict, ["the token does not exist"])
         if report_only:
             self.report(request, "its token does not exist")
 
     def report(self, request: Request, reason: str) -> None:
-        """Log that a request would be denied, unless the same was logged a short while ago."""
+        """Warn that a request would be denied. Each warning appears once per `REPORT_SECONDS`."""
         now = self.wall_clock()
         if abs(now - self._window_started_at) >= REPORT_SECONDS:  # the clock may be set back
             self._window_started_at = now

@@ -20,7 +20,7 @@ DEPTH_MAX: Final = 16
 TOKEN: Final = re.compile(
     r"""(?P<space> \s+ | (?:\#|//)[^\n]* | /\*.*?\*/ )
       | (?P<text> "(?: \$\{[^{}\n]*+\} | \\. | [^"\\\n] )*+" )
-      | <<-?(?P<end>\w+)\r?\n (?P<document>.*?) ^[ \t]*(?P=end)\r?$
+      | <<-?(?P<delimiter>\w+)\r?\n (?P<heredoc>.*?) ^[ \t]*(?P=delimiter)\r?$
       | (?P<word> [^\W\d][\w.-]* )
       | (?P<sign> [{}\[\]=:,] )""",
     re.VERBOSE | re.DOTALL | re.MULTILINE,
@@ -28,6 +28,8 @@ TOKEN: Final = re.compile(
 ESCAPE: Final = re.compile(rb"\\(x[0-9a-fA-F]{2}|[0-3][0-7]{2}|u\w{4}|U\w{8}|.)")
 SIMPLE_ESCAPES: Final = dict(zip(b'abfnrtv\\"', b'\a\b\f\n\r\t\v\\"', strict=True))
 """The byte for which each letter stands after a backslash."""
+QUOTED_CHARS_MAX: Final = 40
+"""The number of characters of a token that an error message shows."""
 
 Value: TypeAlias = "str | tuple[Setting, ...]"
 
@@ -55,7 +57,7 @@ def read_settings(text: str) -> tuple[Setting, ...]:
 
 
 class _Reader:
-    """Reads by recursive descent."""
+    """A recursive descent parser with one token of lookahead."""
 
     def __init__(self, text: str) -> None:
         self._is_json = text.lstrip().startswith("{")
@@ -71,6 +73,7 @@ class _Reader:
         return settings
 
     def _parse_block(self, closing: str, depth: int) -> tuple[Setting, ...]:
+        """Parse settings up to and including the token of the kind `closing`."""
         settings = []
         while not self._accept(closing):
             settings.append(self._parse_setting(depth))
@@ -81,9 +84,13 @@ class _Reader:
         name = self._expect("text", "word")
         if depth > DEPTH_MAX:
             raise self._syntax_error(name.line, "too many levels")
-        if self._accept(":" if self._is_json else "=") or self._next.kind == "{":
+        assignment_sign = ":" if self._is_json else "="
+        is_assignment = self._accept(assignment_sign)
+        if is_assignment or self._next.kind == "{":
             return Setting(name.value, self._parse_value(depth + 1), name.line)
-        return Setting(name.value, (self._parse_setting(depth + 1),), name.line)
+        # Another name follows: `a "b" { ... }` is short for `a { b { ... } }`.
+        nested = self._parse_setting(depth + 1)
+        return Setting(name.value, (nested,), name.line)
 
     def _parse_value(self, depth: int) -> Value:
         first = self._expect("text", "{", "[")
@@ -109,37 +116,45 @@ class _Reader:
         """Consume and return the next token, which must be of one of these kinds."""
         token = self._next
         if token.kind not in kinds:
-            found = "end" if token.kind == "end" else repr(token.value[:40])
+            found = "end" if token.kind == "end" else repr(token.value[:QUOTED_CHARS_MAX])
             raise self._syntax_error(token.line, f"unexpected {found}")
-        self._next = next(self._tokens, token)
+        self._next = next(self._tokens, token)  # the `end` token repeats forever
         return token
 
     def _tokenize(self, text: str) -> Iterator[_Token]:
-        at = 0
+        """Yield the tokens, followed by an `end` token. Skip white space and comments."""
+        position = 0
         line = 1
-        while at < len(text):
-            token_match = TOKEN.match(text, at)
+        while position < len(text):
+            token_match = TOKEN.match(text, position)
             if token_match is None:
-                raise self._syntax_error(line, f"unexpected {text[at : at + 10]!r}")
+                excerpt = text[position : position + 10]
+                raise self._syntax_error(line, f"unexpected {excerpt!r}")
+            source = token_match[0]
             if token_match["text"]:
-                yield _Token("text", self._unquote(token_match[0], line), line)
-            elif token_match["end"]:
-                yield _Token("text", token_match["document"], line)
-            elif not token_match["space"]:
-                yield _Token(token_match["sign"] or "word", token_match[0], line)
-            at = token_match.end()
-            line += token_match[0].count("\n")
+                yield _Token("text", self._unquote(source, line), line)
+            elif token_match["delimiter"]:
+                yield _Token("text", token_match["heredoc"], line)
+            elif token_match["word"]:
+                yield _Token("word", source, line)
+            elif token_match["sign"]:
+                yield _Token(kind=source, value=source, line=line)
+            position = token_match.end()
+            line += source.count("\n")
         yield _Token("end", "", line)
 
     def _unquote(self, quoted: str, line: int) -> str:
+        """Remove the quotes around a string, and replace its escapes."""
         try:
             if self._is_json:
                 return str(json.loads(quoted))
-            text = ESCAPE.sub(_unescape, quoted[1:-1].encode()).decode(errors="surrogatepass")
-            # Strings written by a JSON encoder may contain surrogate pairs.
+            unescaped = ESCAPE.sub(_unescape, quoted[1:-1].encode())
+            text = unescaped.decode(errors="surrogatepass")
+            # A JSON encoder may have written surrogate pairs. The trip through UTF-16 joins them.
             return text.encode("utf-16", "surrogatepass").decode("utf-16")
         except (KeyError, ValueError, OverflowError):
-            raise self._syntax_error(line, f"invalid escape in {quoted[:40]}") from None
+            excerpt = quoted[:QUOTED_CHARS_MAX]
+            raise self._syntax_error(line, f"invalid escape in {excerpt}") from None
 
     def _syntax_error(self, line: int, problem: str) -> ValueError:
         language = "JSON" if self._is_json else "HCL"
@@ -152,5 +167,8 @@ def _unescape(escape: re.Match[bytes]) -> bytes:
     if len(code) == 1:
         return bytes([SIMPLE_ESCAPES[code[0]]])
     if code.startswith((b"u", b"U")):
-        return chr(int(code[1:], 16)).encode(errors="surrogatepass")
-    return bytes([int(code[1:], 16) if code.startswith(b"x") else int(code, 8)])
+        code_point = int(code[1:], base=16)
+        return chr(code_point).encode(errors="surrogatepass")
+    if code.startswith(b"x"):
+        return bytes([int(code[1:], base=16)])
+    return bytes([int(code, base=8)])

@@ -46,18 +46,19 @@ class Decision:
 
     allowed: bool
     grant: Grant | None
-    """The rule that decided; `None`: no rule matches, so the cluster's default decided."""
+    """The rule that decided, or `None` if no rule matches and the cluster's default decided."""
 
     def __str__(self) -> str:
         verdict = "allowed" if self.allowed else "denied"
-        return f"{verdict} by {self.grant or 'the default policy'}"
+        reason = "the default policy" if self.grant is None else self.grant
+        return f"{verdict} by {reason}"
 
 
 class Permissions:
     """The combined permissions of a set of policies."""
 
     def __init__(self, policies: Iterable[tuple[str, Iterable[Rule]]], default: Access) -> None:
-        """Take policies as pairs of a name and rules; `default` counts where no rule matches."""
+        """Index policies, given as `(name, rules)` pairs. `default` applies if no rule matches."""
         self._default = default
         self._exact: dict[tuple[str, str], Grant] = {}
         self._prefixes: dict[tuple[str, str], Grant] = {}
@@ -78,12 +79,12 @@ class Permissions:
             key = rule.resource, rule.name  # all features whose names begin like this
         else:
             key = _key(rule.resource, rule.name)
-        other = grants.setdefault(key, grant)
-        if PRECEDENCE.index(rule.access) < PRECEDENCE.index(other.rule.access):
+        existing = grants.get(key)
+        if existing is None or _takes_precedence(rule, existing.rule):
             grants[key] = grant
 
     def missing(self, needs: Iterable[Need]) -> Need | None:
-        """Return the first permission that the holder lacks; `None`: the request is allowed."""
+        """Return the first permission that is not granted, or `None` if all are."""
         for need in needs:
             if not need.below and self.allows(need.resource, need.access, need.name):
                 continue  # the common case, which is cached
@@ -92,7 +93,7 @@ class Permissions:
         return None
 
     def explain(self, need: Need) -> Decision:
-        """Return the decision about one permission, with the rule that makes it."""
+        """Decide whether a permission or its alternative is granted, and by which rule."""
         decide = self.decide_below if need.below else self.decide
         decision = decide(need.resource, need.access, need.name)
         if decision.allowed or need.instead is None:
@@ -101,7 +102,7 @@ class Permissions:
         return alternative if alternative.allowed else decision
 
     def allows(self, resource: str, wanted: Access, name: str = "") -> bool:
-        """Return whether `decide` allows it; the result is cached, for long lists."""
+        """Return whether `decide` allows an access. A cache speeds up filtering long lists."""
         if len(name) > CACHED_CHARS_MAX:
             return self.decide(resource, wanted, name).allowed
         cache_key = resource, wanted, name
@@ -121,43 +122,48 @@ class Permissions:
 
     def reads_any(self, resource: str) -> bool:
         """Return true unless every name of a resource is hidden."""
+        # The empty prefix decides for all names that have no rule of their own.
         if self._decide_by_prefix(resource, Access.READ, "").allowed:
             return True
-        return any(
-            kind == resource and grant.rule.access.includes(Access.READ)
-            for (kind, _), grant in self._grants()
-        )
+        grants = (grant for (kind, _), grant in self._grants() if kind == resource)
+        return any(grant.rule.access.includes(Access.READ) for grant in grants)
 
     def decide(self, resource: str, wanted: Access, name: str = "") -> Decision:
-        """Decide about one name, or about a resource that has no names."""
-        if resource == ANY_WRITE.resource:
-            enough = (grant for _, grant in self._grants() if grant.rule.access.includes(wanted))
-            return self._decision_for(resource, wanted, next(enough, None))
+        """Allow or deny an access to one name, or to a resource that has no names."""
+        if resource == ANY_WRITE.resource:  # a rule for any resource is enough
+            grants = (grant for _, grant in self._grants() if grant.rule.access.includes(wanted))
+            return self._decision_for(resource, wanted, next(grants, None))
         resource, name = _key(resource, name)
         grant = self._exact.get((resource, name)) or self._longest_prefix_match(resource, name)
         return self._decision_for(resource, wanted, grant)
 
     def _decision_for(self, resource: str, requested: Access, grant: Grant | None) -> Decision:
+        """Decide by the matching rule, or by the default if `grant` is `None`."""
         if grant is not None:
             access = grant.rule.access
+        elif resource == "acl":
+            access = Access.DENY  # a permissive default must not expose the tokens
         else:
-            access = Access.DENY if resource == "acl" else self._default
+            access = self._default
         return Decision(access.includes(requested), grant)
 
     def decide_below(self, resource: str, wanted: Access, prefix: str) -> Decision:
-        """Decide about all names that begin with a prefix: none of them may be denied."""
+        """Allow an access only if it is allowed for every name that begins with a prefix."""
         resource, prefix = _key(resource, prefix)
         # A rule for exactly this name says nothing about longer names.
         decision = self._decide_by_prefix(resource, wanted, prefix)
-        if decision.allowed:
-            for (kind, name), grant in self._grants():
-                is_below = kind == resource and name.startswith(prefix)
-                if is_below and not grant.rule.access.includes(wanted):
-                    return Decision(allowed=False, grant=grant)
+        if not decision.allowed:
+            return decision
+        for (kind, name), grant in self._grants():
+            is_below = kind == resource and name.startswith(prefix)
+            if is_below and not grant.rule.access.includes(wanted):
+                return Decision(allowed=False, grant=grant)
         return decision
 
     def _decide_by_prefix(self, resource: str, wanted: Access, name: str) -> Decision:
-        return self._decision_for(resource, wanted, self._longest_prefix_match(resource, name))
+        """Decide by the longest matching prefix, and ignore the rules for exact names."""
+        grant = self._longest_prefix_match(resource, name)
+        return self._decision_for(resource, wanted, grant)
 
     def _grants(self) -> Iterable[tuple[tuple[str, str], Grant]]:
         """Return each grant with its resource and name."""
@@ -172,12 +178,16 @@ class Permissions:
         return None
 
 
+def _takes_precedence(rule: Rule, other: Rule) -> bool:
+    return PRECEDENCE.index(rule.access) < PRECEDENCE.index(other.access)
+
+
 def _key(resource: str, name: str) -> tuple[str, str]:
     """Return a resource and a name as they are compared with the rules."""
     if resource == "service":
         return resource, name.lower()  # in DNS, a service `WEB` is also found as `web`
-    if resource == "feature":
-        return resource, name if "/" in name else f"{name}/"
+    if resource == "feature" and "/" not in name:
+        return resource, f"{name}/"  # the whole feature, which is a prefix of all its names
     if resource in NAMED or resource in UNNAMED:
         return resource, name
-    return "feature", f"{resource}/{name}"
+    return "feature", f"{resource}/{name}"  # a custom resource

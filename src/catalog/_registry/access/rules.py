@@ -26,6 +26,9 @@ NAMED: Final = ("agent", "event", "feature", "key", "node", "query", "service", 
 UNNAMED: Final = ("acl", "keyring", "mesh", "operator", "peering")
 """Resources with a single, cluster-wide access level."""
 
+KEYWORDS: Final = (*NAMED, *(f"{resource}_prefix" for resource in NAMED), *UNNAMED)
+"""The words with which a rule can begin."""
+
 IGNORED_SETTINGS: Final = frozenset({"intentions", "sentinel"})
 """Settings of Consul's service mesh and enterprise edition: accepted, and never asked for."""
 
@@ -77,34 +80,36 @@ def _reject_duplicates(settings: Iterable[Setting]) -> None:
     """Refuse a name with two values; Consul silently uses the last one."""
     values: dict[str, object] = {}
     for setting in settings:
-        if values.setdefault(setting.name.lower(), setting.value) != setting.value:
+        first_value = values.setdefault(setting.name.lower(), setting.value)
+        if setting.value != first_value:
             raise RulesError(
                 f"line {setting.line}: {setting.name!r} is given twice; keep one of them"
             )
 
 
 def _parse_resource_rules(setting: Setting) -> Iterator[Rule]:
-    """Yield the rules of one top-level word, which may have several names."""
-    word = setting.name.lower()
-    place = f"line {setting.line}"
-    if word in UNNAMED:
-        if setting.value:
-            yield Rule(word, _parse_access(setting, word))
+    """Yield the rules of a top-level setting, such as `key_prefix`: one for each name in it."""
+    keyword = setting.name.lower()
+    location = f"line {setting.line}"
+    if keyword in UNNAMED:
+        if setting.value:  # `operator = ""` is valid, and is not a rule
+            yield Rule(keyword, _parse_access(setting, keyword))
         return
-    resource = word.removesuffix("_prefix")
+    resource = keyword.removesuffix("_prefix")
+    is_prefix = keyword.endswith("_prefix")
     if resource not in NAMED:
-        known = ", ".join([*NAMED, *(f"{kind}_prefix" for kind in NAMED), *UNNAMED])
-        raise RulesError(f"{place}: {word!r} is not a resource; there are: {known}")
+        keywords = ", ".join(KEYWORDS)
+        raise RulesError(f"{location}: {keyword!r} is not a resource; there are: {keywords}")
     if isinstance(setting.value, str):
-        raise RulesError(f'{place}: write {word} "NAME" {{ policy = "read" }}')
+        raise RulesError(f'{location}: write {keyword} "NAME" {{ policy = "read" }}')
     for block in setting.value:
-        access = _parse_access(_policy(block, word), word)
-        yield Rule(resource, access, block.name, prefix=word != resource)
+        access = _parse_access(_policy_setting(block, keyword), keyword)
+        yield Rule(resource, access, block.name, prefix=is_prefix)
 
 
-def _policy(block: Setting, word: str) -> Setting:
-    """Return the setting `policy` of the block about a name."""
-    location = f"line {block.line}: {word} {block.name!r}"
+def _policy_setting(block: Setting, keyword: str) -> Setting:
+    """Return the `policy` setting of a block such as `"web" { policy = "read" }`."""
+    location = f"line {block.line}: {keyword} {block.name!r}"
     inner = () if isinstance(block.value, str) else block.value
     settings = [setting for setting in inner if setting.name.lower() not in IGNORED_SETTINGS]
     for setting in settings:
@@ -116,15 +121,16 @@ def _policy(block: Setting, word: str) -> Setting:
     return settings[0]
 
 
-def _parse_access(setting: Setting, word: str) -> Access:
-    levels = [
-        access.value
-        for access in Access
-        if access is not Access.LIST or word in ("key", "key_prefix")
-    ]
-    value = setting.value if isinstance(setting.value, str) else "{...}"
-    if value.lower() not in levels:
-        raise RulesError(
-            f"line {setting.line}: {value!r} is not a valid access to {word!r}: {', '.join(levels)}"
-        )
-    return Access(value.lower())
+def _parse_access(setting: Setting, keyword: str) -> Access:
+    """Return the access level that a setting names. Only rules for keys may use `list`."""
+    valid_levels = [access.value for access in Access]
+    if keyword not in ("key", "key_prefix"):
+        valid_levels.remove(Access.LIST.value)
+    value = setting.value
+    if isinstance(value, str) and value.lower() in valid_levels:
+        return Access(value.lower())
+    shown = value if isinstance(value, str) else "{...}"
+    choices = ", ".join(valid_levels)
+    raise RulesError(
+        f"line {setting.line}: {shown!r} is not a valid access to {keyword!r}: {choices}"
+    )

@@ -30,10 +30,11 @@ DEFAULTS: Final = {"allow": Access.WRITE, "deny": Access.DENY}
 
 def _check_id(_self: object, attribute: Attribute[Any], value: str) -> None:
     try:
-        valid = len(value) == len(str(UUID(value)))  # `UUID` also accepts braces, or no hyphens
+        # `UUID` also accepts braces or missing hyphens, but those change the length.
+        is_valid = len(value) == len(str(UUID(value)))
     except (TypeError, ValueError, AttributeError):
-        valid = False
-    if not valid:
+        is_valid = False
+    if not is_valid:
         raise ValueError(f"{attribute.name} must be a UUID, not {value!r:.80}")
 
 
@@ -83,8 +84,9 @@ class Identity:
 
     @property
     def policy(self) -> Policy:
-        """The policy equivalent to this identity."""
-        return _policy("", *self.name_and_rules, self.datacenters)
+        """The policy equivalent to this identity. It is not stored, so its ID is empty."""
+        name, rules = self.name_and_rules
+        return _policy_from_rules(id="", name=name, rules=rules, datacenters=self.datacenters)
 
 
 @frozen
@@ -104,13 +106,16 @@ class Policy:
     modify_index: int = 0
 
     def __attrs_post_init__(self) -> None:
-        # Encodings omit defaults, so with a default each reader would parse the text again.
+        # This cannot be the field's default: defaults are not encoded, so each reader would parse
+        # the text again.
         if not self.rules:
             object.__setattr__(self, "rules", parse_rules(self.text))
 
 
-def _policy(id: str, name: str, rules: tuple[Rule, ...], datacenters: tuple[str, ...]) -> Policy:
-    """Return a policy that is made of rules; nothing is parsed."""
+def _policy_from_rules(
+    id: str, name: str, rules: tuple[Rule, ...], datacenters: tuple[str, ...]
+) -> Policy:
+    """Return a policy with these rules, and with a text that is generated from them."""
     # The constructor would reject the ID and the name of an identity's policy.
     template = Policy(MANAGEMENT_ID, "template", rules=rules)
     text = "\n".join(map(str, rules))
@@ -118,11 +123,13 @@ def _policy(id: str, name: str, rules: tuple[Rule, ...], datacenters: tuple[str,
 
 
 def _global_policy(id: str, name: str, description: str, access: Access) -> Policy:
+    """Return a policy that grants the same access to all resources, in all data centres."""
     rules = (
         *(Rule(resource, access, prefix=True) for resource in NAMED),
         *(Rule(resource, access) for resource in UNNAMED),
     )
-    return evolve_unchecked(_policy(id, name, rules, ()), description=description)
+    policy = _policy_from_rules(id, name, rules, datacenters=())
+    return evolve_unchecked(policy, description=description)
 
 
 RESERVED: Final = "00000000-0000-0000-0000-0000000000"
@@ -145,6 +152,7 @@ BUILT_IN: Final = {policy.id: policy for policy in (MANAGEMENT, READ_ONLY)}
 
 
 def _unique(value: Any) -> tuple[Any, ...]:
+    """Convert a field's value to a tuple without duplicates, in the original order."""
     return tuple(dict.fromkeys(strings(value)))
 
 
@@ -186,8 +194,10 @@ class Token:
 
     def visible_to(self, caller: Caller) -> Token:
         """Reveal the secret only to its bearer and to callers that may write tokens."""
-        shown = self.accessor == caller.accessor or caller.may(Need("acl", WRITE))
-        return self if shown else evolve_unchecked(self, secret=HIDDEN)
+        is_bearer = self.accessor == caller.accessor
+        if is_bearer or caller.may(Need("acl", WRITE)):
+            return self
+        return evolve_unchecked(self, secret=HIDDEN)
 
 
 ANONYMOUS: Final = Token(f"{RESERVED}02", "anonymous", "Anonymous Token")
@@ -240,23 +250,28 @@ class Enforcement:
 
 
 def configured_enforcement(acl: AccessConfig, datacenter: str) -> Enforcement:
-    """Return what the `[acl]` table of an agent in this data centre asks for."""
+    """Return the enforcement that an agent's `[acl]` settings specify for its data centre."""
     return Enforcement(
         enabled=acl.enabled,
         default_policy=acl.default_policy,
         report_only=acl.report_only,
-        primary_datacenter="" if acl.primary_datacenter == datacenter else acl.primary_datacenter,
+        primary_datacenter=_remote_primary(acl.primary_datacenter, datacenter),
     )
 
 
-def policy_named(default: Access) -> str:
+def _remote_primary(primary: str, datacenter: str) -> str:
+    """Return the primary data centre's name, or an empty string if `datacenter` is the primary."""
+    return "" if primary == datacenter else primary
+
+
+def default_policy_name(default: Access) -> str:
     """Return the `default_policy` that gives this access."""
     return "deny" if default is Access.DENY else "allow"
 
 
 def mode_of(enforcement: Enforcement, datacenter: str) -> Mode:
     """Return the row that stores these settings in a data centre."""
-    primary = "" if enforcement.primary_datacenter == datacenter else enforcement.primary_datacenter
+    primary = _remote_primary(enforcement.primary_datacenter, datacenter)
     default = DEFAULTS[enforcement.default_policy]
     return Mode(default, datacenter, report_only=enforcement.report_only, primary=primary)
 
@@ -269,7 +284,7 @@ class Mode:
     datacenter: str
     report_only: bool = False
     primary: str = ""
-    """The other data centre whose tokens this one has copied; empty: it has its own."""
+    """The data centre whose tokens this one copies; empty if it manages its own."""
 
 
 @frozen
