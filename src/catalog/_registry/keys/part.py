@@ -82,7 +82,8 @@ class Keys(quorum.lowlevel.Expiring):
         check_key(key)
         if (entry := self.entries.get(key)) is not None:
             return reply(entry, entry.modify_index)
-        return reply(None, (self.tombstones.get(key) or self._floor(SWEPT)).index)
+        tombstone = self.tombstones.get(key) or self._floor(SWEPT)
+        return reply(None, tombstone.index)
 
     @needs()
     def items(self, prefix: str = "") -> Reply[tuple[KeyValue, ...]]:
@@ -92,7 +93,9 @@ class Keys(quorum.lowlevel.Expiring):
         prefixes in turn, and would see changes late if an empty prefix blocked until its timeout.
         """
         entries, index = self._scan_prefix(prefix)
-        return reply(entries, index if entries else max(index, index_of(ANY_KEY)))
+        if not entries:
+            index = max(index, index_of(ANY_KEY))
+        return reply(entries, index)
 
     @needs()
     def names(self, prefix: str = "", separator: str = "") -> Reply[tuple[str, ...]]:
@@ -103,14 +106,18 @@ class Keys(quorum.lowlevel.Expiring):
         items = self.items(prefix)
         names = [entry.key for entry in items.value]
         if separator:
-            parts = (name.removeprefix(prefix).partition(separator) for name in names)
-            names = list(dict.fromkeys(prefix + name + end for name, end, _ in parts))
+            shortened = (_cut_at_separator(name, prefix, separator) for name in names)
+            names = list(dict.fromkeys(shortened))
         return Reply(tuple(names), items.index, filtered=items.filtered)
 
     @needs(lambda _self, prefix: Need("key", READ, prefix, below=True))
     def tree(self, prefix: str) -> Reply[tuple[KeyValue, ...]]:
-        """Like `items`, for subscribers: nothing is hidden, and other keys never wake them."""
-        return reply(*self._scan_prefix(prefix))
+        """Return the keys under a prefix for a subscriber, which must be allowed to read them all.
+
+        Unlike in `items`, changes to other keys do not advance the index, even if no key matches.
+        """
+        entries, index = self._scan_prefix(prefix)
+        return reply(entries, index)
 
     @needs(lambda _self, key: Need("key", WRITE, key))
     def is_delayed(self, key: str) -> bool:
@@ -124,13 +131,14 @@ class Keys(quorum.lowlevel.Expiring):
         check_write(key, value, flags, cas)
         old = self.entries.get(key)
         check_cas(cas, old, "key %r", key)
-        self._write(key, value, flags, NO_SESSION if old is None else old.session)
+        holder = NO_SESSION if old is None else old.session
+        self._write(key, value, flags, holder)
         return now().index
 
     @needs(lambda _self, key, recurse: Need("key", WRITE, key, below=recurse))
     @quorum.command
     def delete(self, key: str, cas: int | None = None, *, recurse: bool = False) -> int:
-        """Delete a key, or all keys that start with it; unknown keys are not an error."""
+        """Delete a key, or with `recurse` all keys that start with it. They need not exist."""
         check_deletion(key, cas, recurse=recurse)
         if recurse:
             self._remove(list(self.entries.starting_with(key).values()))
@@ -142,13 +150,18 @@ class Keys(quorum.lowlevel.Expiring):
     @needs(lambda _self, key: Need("key", WRITE, key))
     @quorum.command
     def acquire(self, key: str, value: bytes, session: str, flags: int = 0) -> KeyValue:
-        """Lock and write a key unless another session holds it. Return it without its value."""
+        """Lock and write a key unless another session holds it.
+
+        Returns the new entry without its value, which the caller already has.
+        """
         check_write(key, value, flags)
         require_session(session)
         old = self.entries.get(key)
-        if old is None or old.session != session:
+        is_holder = old is not None and old.session == session
+        if not is_holder:
             self._require_free(key, old)
-        return evolve_unchecked(self._write(key, value, flags, session), value=b"")
+        new = self._write(key, value, flags, session)
+        return evolve_unchecked(new, value=b"")
 
     @needs(lambda _self, key: Need("key", WRITE, key))
     @quorum.command
@@ -164,9 +177,10 @@ class Keys(quorum.lowlevel.Expiring):
         return self.delays.earliest()
 
     def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
-        self.delays.take_due()
+        self.delays.take_due()  # removing a lock delay is all that it takes to end it
 
     def _on_session_ended(self, session: SessionRecord) -> None:
+        """Release or delete the session's keys, and start their lock delays."""
         locked_entries = list(self.entries.where("session", session.id).values())
         for entry in locked_entries:
             if session.lock_delay:
@@ -178,7 +192,7 @@ class Keys(quorum.lowlevel.Expiring):
 
     def _after_recovery(self, at: quorum.Moment) -> None:
         """Advance lock indexes past any that the former cluster issued after its backup."""
-        self.floors.put(LOST, Tombstone(at.index, at.index))
+        self.floors.put(LOST, Tombstone(index=at.index, lock_index=at.index))
 
     def _scan_prefix(self, prefix: str) -> tuple[tuple[KeyValue, ...], int]:
         """Return the keys under a prefix, and the index of the last change there."""
@@ -189,9 +203,11 @@ class Keys(quorum.lowlevel.Expiring):
         return entries, max(indexes)
 
     def _floor(self, name: str) -> Tombstone:
+        """Return the highest indexes of the `SWEPT` or `LOST` history; zeros if there is none."""
         return self.floors.get(name) or Tombstone()
 
     def _require_free(self, key: str, entry: KeyValue | None) -> None:
+        """Raise `Refused` if a session holds the key, or if its lock delay has not expired."""
         if entry is not None and entry.session:
             raise Refused(
                 f"key {key!r} is held by session {entry.session!r}: wait until it changes, then "
@@ -200,9 +216,10 @@ class Keys(quorum.lowlevel.Expiring):
             )
         delay = self.delays.by_name.get(key)
         if delay is not None and delay.due > now().time:
+            milliseconds_left = 1000 * (delay.due - now().time)
             raise Refused(
                 f"the session that held key {key!r} ended, and its lock-delay lasts for another "
-                f"{1000 * (delay.due - now().time):.0f} ms: try again then",
+                f"{milliseconds_left:.0f} ms: try again then",
                 LOCK_DELAYED,
             )
 
@@ -220,7 +237,8 @@ class Keys(quorum.lowlevel.Expiring):
             create_index = old.create_index
             lock_index = old.lock_index
             old_session = old.session
-        if session not in (NO_SESSION, old_session):
+        has_new_holder = session not in (NO_SESSION, old_session)
+        if has_new_holder:
             lock_index = self._next_lock_index(lock_index)
         new = KeyValue(key, value, flags, create_index, index, lock_index, session)
         self.entries.put(key, new)
@@ -250,9 +268,13 @@ class Keys(quorum.lowlevel.Expiring):
             note_change(ANY_KEY)
 
     def _sweep_tombstones(self, new: dict[str, Tombstone]) -> None:
-        """Remove the oldest tombstones from the table and from `new`. That wakes many readers."""
+        """Remove the oldest tombstones from the table and from `new`, and raise the `SWEPT` floor.
+
+        The higher floor wakes the readers of prefixes and of absent keys.
+        """
         by_age = sorted((self.tombstones.scan() | new).items(), key=lambda item: item[1].index)
-        swept = dict(by_age[: -TOMBSTONES_MAX // 2])
+        number_to_keep = TOMBSTONES_MAX // 2
+        swept = dict(by_age[:-number_to_keep])
         for key in swept:
             if key in new:
                 del new[key]
@@ -266,8 +288,14 @@ class Keys(quorum.lowlevel.Expiring):
         self.floors.put(SWEPT, floor)
 
 
+def _cut_at_separator(key: str, prefix: str, separator: str) -> str:
+    """Return a key up to and including the first separator after the prefix, if there is one."""
+    segment, found_separator, _ = key.removeprefix(prefix).partition(separator)
+    return prefix + segment + found_separator
+
+
 def require_holder(key: str, entry: KeyValue | None, session: str) -> KeyValue:
     """Return the entry of a key; raise `Refused` unless this session holds it."""
-    if entry is None or not session or entry.session != session:
+    if entry is None or entry.session == NO_SESSION or entry.session != session:
         raise Refused(f"key {key!r} is not held by session {session!r}", NOT_HOLDER)
     return entry

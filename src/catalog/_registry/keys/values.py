@@ -12,6 +12,8 @@ from catalog._cluster.callers import Caller
 from catalog.limits import VALUE_BYTES_MAX
 
 KEY_CHARS_MAX = 1024
+FLAGS_LIMIT = 2**64
+"""Flags are an unsigned 64-bit integer, as in Consul."""
 
 
 def check_key(key: object) -> None:
@@ -32,7 +34,7 @@ def check_write(key: str, value: object, flags: int, cas: int | None = None) -> 
             f"a value has at most {VALUE_BYTES_MAX} bytes, not {len(value)}; store it elsewhere, "
             f"and write its address to the key"
         )
-    if not 0 <= flags < 2**64:
+    if not 0 <= flags < FLAGS_LIMIT:
         raise ValueError(f"flags must be an unsigned 64-bit int, not {flags!r}")
     _check_cas(cas)
 

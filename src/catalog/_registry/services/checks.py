@@ -181,7 +181,8 @@ class GrpcCheck(Probe):
 
 
 def _check_arguments(self: object, attribute: Attribute[Any], value: tuple[object, ...]) -> None:
-    if not 0 < len(value) <= ARGUMENTS_MAX or not all(isinstance(item, str) for item in value):
+    has_valid_length = 0 < len(value) <= ARGUMENTS_MAX
+    if not has_valid_length or not all(isinstance(item, str) for item in value):
         raise ValueError(f"ScriptCheck.args must be 1 to {ARGUMENTS_MAX} strings, not {value!r}")
     for item in value:
         check_text(self, attribute, item)

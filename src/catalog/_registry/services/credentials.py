@@ -13,18 +13,27 @@ from attrs import evolve
 from catalog._cluster.validation import evolve_unchecked
 from catalog._registry.services.checks import Check, HttpCheck, ScriptCheck
 
-_USER: Final = re.compile(r"^([^/]*//)[^/?#]*@")
+_UP_TO_HOST: Final = re.compile(r"^(?P<scheme>[^/]*//)[^/?#]*@")
+"""Matches `scheme://user:password@`."""
 
 
 def public_url(url: str) -> str:
     """Return a URL without its user and password."""
-    return _USER.sub(r"\1", url)
+    return _UP_TO_HOST.sub(r"\g<scheme>", url)
 
 
 def public_check(check: Check) -> Check:
-    """Return a check without a request's user, headers and body, or a script's arguments."""
-    if isinstance(check, HttpCheck) and (check.headers or check.body or "@" in check.url):
+    """Return a check without the parts that may contain credentials.
+
+    An HTTP check loses its headers, its body, and the user and password in its URL. A script check
+    keeps its program, but loses the arguments.
+    """
+    if isinstance(check, HttpCheck) and _may_have_credentials(check):
         return evolve(check, url=public_url(check.url), headers={}, body="")
     if isinstance(check, ScriptCheck):
         return evolve_unchecked(check, args=check.args[:1])
     return check
+
+
+def _may_have_credentials(check: HttpCheck) -> bool:
+    return bool(check.headers or check.body) or "@" in check.url

@@ -29,6 +29,7 @@ EXTENSIONS_CHARS_MAX = 64 * 1024
 """The maximum total length of one value's extensions; see `catalog.Service`."""
 CHECKS_MAX = 64
 """The maximum number of checks per service."""
+PORT_MAX = 65535
 WEIGHT_MAX = 65535
 """The weight of an SRV record has 16 bits."""
 LABEL = re.compile(r"[A-Za-z0-9_-]{1,63}")
@@ -36,7 +37,7 @@ LABEL = re.compile(r"[A-Za-z0-9_-]{1,63}")
 
 
 def is_host_name(name: str) -> bool:
-    """Return whether every resolver can look up a name. Registered names need not pass this."""
+    """Return whether a name consists of valid DNS labels. Registration does not require this."""
     return all(map(LABEL.fullmatch, name.split(".")))
 
 
@@ -58,8 +59,10 @@ def check_port(self: object, attribute: Attribute[Any], value: object) -> None:
     """Reject invalid port numbers; 0 means that there is no port."""
     if isinstance(value, bool) or not isinstance(value, int):
         raise TypeError(f"{field_name(self, attribute)} must be an int, not {value!r}")
-    if not 0 <= value <= 65535:
-        raise ValueError(f"{field_name(self, attribute)} must be 0 (none) to 65535, not {value}")
+    if not 0 <= value <= PORT_MAX:
+        raise ValueError(
+            f"{field_name(self, attribute)} must be 0 (none) to {PORT_MAX}, not {value}"
+        )
 
 
 check_weight = integer_range(0, WEIGHT_MAX, f"0 to {WEIGHT_MAX}")

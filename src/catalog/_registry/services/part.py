@@ -81,10 +81,12 @@ class Services(ServiceTables):
         if node_meta:
             nodes = (node_row.node.name for node_row in self._nodes_with(node_meta))
             listings = [row.listing for node in nodes for row in self._rows_on(node)]
+            topics = [DEFINITIONS, NODES]
         else:
             listings = self.instance_rows.distinct("listing")
-        topics = (DEFINITIONS, NODES) if node_meta else (DEFINITIONS,)
-        return reply(readable(tags_of(listings), caller()), max(map(index_of, topics)))
+            topics = [DEFINITIONS]
+        tags = readable(tags_of(listings), caller())
+        return reply(tags, _latest_index(topics))
 
     @needs()
     def nodes(
@@ -94,18 +96,20 @@ class Services(ServiceTables):
 
         Without `instances`, changes to instances do not wake a blocking query.
         """
-        views = (
-            node_row.view(self._rows_on(node_row.node.name) if instances else ())
-            for node_row in self._nodes_with(node_meta)
-        )
-        topics = (NODES, DEFINITIONS, *STATUSES.values()) if instances else (NODES,)
-        return reply(nearest_first(views, self._stored_node_name(near)), max(map(index_of, topics)))
+        node_rows = self._nodes_with(node_meta)
+        if instances:
+            views = map(self._view_with_instances, node_rows)
+            topics = [NODES, DEFINITIONS, *STATUSES.values()]
+        else:
+            views = map(NodeRow.view, node_rows)
+            topics = [NODES]
+        return reply(nearest_first(views, self._stored_node_name(near)), _latest_index(topics))
 
     @needs()
     def node(self, name: str) -> Reply[NodeView | None]:
         """Return a node with its instances."""
         node_row = self._find_node(name)
-        view = None if node_row is None else node_row.view(self._rows_on(node_row.node.name))
+        view = None if node_row is None else self._view_with_instances(node_row)
         return reply(view, index_of(node_topic(name)))
 
     @needs()
@@ -114,23 +118,29 @@ class Services(ServiceTables):
     ) -> Reply[tuple[NodeCheck, ...]]:
         """Return the checks with a status (any, if `None`), sorted by node and ID."""
         nodes = {node_row.node.name: node_row for node_row in self._nodes_with(node_meta)}
-        table = self.instance_rows
-        rows = (table.scan() if status is None else table.where("statuses", status)).values()
+        if status is None:
+            rows = self.instance_rows.scan().values()
+            topics = list(STATUSES.values())
+        else:
+            rows = self.instance_rows.where("statuses", status).values()
+            topics = [STATUSES[status]]
         owners: list[tuple[NodeRow, Owner]] = [(node_row, node_row) for node_row in nodes.values()]
         owners += [(nodes[row.node], row) for row in rows if row.node in nodes]
-        found = [
+        checks = [
             _node_check(node_row, OwnedCheck(owner, state))
             for node_row, owner in owners
             for state in owner.states.values()
-            if status in (None, state.status)
+            if status is None or state.status == status
         ]
-        found.sort(key=lambda check: (check.node.name, check.state.id))
-        topics = list(STATUSES.values()) if status is None else [STATUSES[status]]
-        return reply(nearest_first(found, self._stored_node_name(near)), max(map(index_of, topics)))
+        checks.sort(key=lambda check: (check.node.name, check.state.id))
+        return reply(nearest_first(checks, self._stored_node_name(near)), _latest_index(topics))
 
     @needs(Need("keyring", WRITE))
     def agent_names(self) -> tuple[str, ...]:
-        """Return all agent nodes, even hidden ones, since a new gossip key must reach them."""
+        """Return the names of all nodes that have an agent.
+
+        This includes nodes that the caller may not read, because a new gossip key must reach them.
+        """
         return tuple(name for name, row in self.node_rows.scan().items() if row.has_agent)
 
     # Reads for other parts, such as transactions. They hide nothing, and refuse what is unknown.
@@ -140,51 +150,62 @@ class Services(ServiceTables):
         return self._require_node(node).view()
 
     def read_instance(self, node: str, service_id: str) -> Instance:
-        """Return an instance."""
-        node_row = self._find_node(node)
-        row = self._find_instance(node_row, service_id, exact=False) if node_row else None
-        if node_row is None or row is None:
+        """Return an instance. Raise `Refused` if the node or the service is unknown."""
+        if (node_row := self._find_node(node)) is None:
+            raise unknown_service(service_id, node)
+        if (row := self._find_instance(node_row, service_id, exact=False)) is None:
             raise unknown_service(service_id, node)
         return node_row.join(row)
 
     def read_check(self, node: str, check_id: str) -> NodeCheck:
         """Return a check of a node, or of one of its services."""
-        node_row = self._find_node(node)
-        check = self._find_check(node_row, check_id, exact=False) if node_row else None
-        if node_row is None or check is None:
+        if (node_row := self._find_node(node)) is None:
+            raise unknown_check(check_id, node)
+        if (check := self._find_check(node_row, check_id, exact=False)) is None:
             raise unknown_check(check_id, node)
         return _node_check(node_row, check)
 
     # Permissions. Rules are matched against a node's stored name, however the caller spells it.
 
     def _permissions_for_node(self, node: Node, *, update: bool, keep_identity: bool) -> list[Need]:
+        """Require write access to a node and to those that it replaces, unless nothing changes."""
         old, node = self._old_and_new(node, keep_identity=keep_identity)
-        if old is not None and (old.node == node or not update):
+        if _stays_unchanged(old, node, update=update):
             return []
-        former = [row.node.name for row in self._nodes_replaced_by(old, node)]
-        return [Need("node", WRITE, name) for name in (node.name, *former)]
+        replaced_names = [row.node.name for row in self._nodes_replaced_by(old, node)]
+        return [Need("node", WRITE, name) for name in (node.name, *replaced_names)]
 
     def _permissions_to_register_node(
         self, node: Node, *, cas: int | None, update: bool, keep_identity: bool
     ) -> list[Need]:
-        """An unchanged node needs no permission of its own, unless its index is compared."""
+        """Like `_permissions_for_node`, but even a call that changes nothing needs a permission."""
         if required := self._permissions_for_node(node, update=update, keep_identity=keep_identity):
             return required
-        return [ANY_WRITE if cas is None else self._permission_for_stored_node(node.name)]
+        if cas is not None:  # the comparison reveals the node's index
+            return [self._permission_for_stored_node(node.name)]
+        return [ANY_WRITE]
 
     def _permissions_for_case_variants(self, node: str) -> list[Need]:
-        """After a removal, commands with this name reach a node with another spelling."""
+        """Require write access to all nodes whose names differ from this one only in case.
+
+        Once the node is removed, commands that name it fall back to one of the others.
+        """
         names = self.node_rows.where("lower_name", node.lower()) or [node]
         return [Need("node", WRITE, name) for name in names]
 
     def _permissions_for_service(self, node: str, service: Service) -> list[Need]:
-        """Replacing an instance of another service needs the permission for both."""
+        """Require write access to a service, and to the service whose instance it replaces."""
+        names = [service.name]
         old = self._instance_to_change(node, service.id)
-        names = dict.fromkeys((service.name, old.service.name if old else service.name))
+        if old is not None and old.service.name != service.name:
+            names.append(old.service.name)
         return [Need("service", WRITE, name) for name in names]
 
     def _permissions_for_check(self, node: str, check: CheckState, service_id: str) -> list[Need]:
-        """A check that exists already also needs the permission for its current owner."""
+        """Require write access to a check's new owner, and to its current owner if it has one.
+
+        The new owner is the service with `service_id`, or the node if that is empty.
+        """
         instance = self._instance_to_change(node, service_id) if service_id else None
         required = [self._permission_to_change(node, instance)]
         if (existing := self._check_to_change(node, check.id)) is not None:
@@ -194,12 +215,14 @@ class Services(ServiceTables):
     def _permissions_for_agent(self, node: Node, service: Service | None) -> list[Need]:
         required = [Need("node", WRITE, node.name)]
         required += self._permissions_for_node(node, update=True, keep_identity=False)
-        return required + (self._permissions_for_service(node.name, service) if service else [])
+        if service is not None:
+            required += self._permissions_for_service(node.name, service)
+        return required
 
     def _permissions_to_sync(
         self, node: str, service: Service | None, checks: tuple[CheckState, ...]
     ) -> list[Need]:
-        """Each check that exists already may be taken from its current owner."""
+        """Require write access to the service or node, and to the current owner of each check."""
         if service is None:
             required = [self._permission_for_stored_node(node)]
         else:
@@ -225,8 +248,9 @@ class Services(ServiceTables):
     def _permission_to_change(
         self, node: str, owner: Owner | None, *, remove: bool = False
     ) -> Need:
-        name = owner.service.name if isinstance(owner, InstanceRow) else None
-        return need_to_change(self._stored_node_name(node), name, remove=remove)
+        """Return `need_to_change` for a row. If there is no row, the node's permission applies."""
+        service_name = owner.service.name if isinstance(owner, InstanceRow) else None
+        return need_to_change(self._stored_node_name(node), service_name, remove=remove)
 
     # Commands.
 
@@ -254,8 +278,9 @@ class Services(ServiceTables):
 
         """
         old, node = self._old_and_new(node, keep_identity=keep_identity)
-        check_cas(cas, old.node if old else None, "node %r", node.name)
-        if old is not None and (not update or old.node == node):
+        old_node = None if old is None else old.node
+        check_cas(cas, old_node, "node %r", node.name)
+        if _stays_unchanged(old, node, update=update):
             return now().index
         if keep_identity and old is not None and _is_reserved_against(old, node):
             raise Refused(
@@ -265,7 +290,8 @@ class Services(ServiceTables):
             )
         for row in self._nodes_replaced_by(old, node):
             self._remove_node(row)
-        self._put_node(old, node, {} if old is None else old.states)
+        states = {} if old is None else old.states
+        self._put_node(old, node, states)
         return now().index
 
     @needs(_permissions_for_case_variants)
@@ -273,7 +299,8 @@ class Services(ServiceTables):
     def deregister_node(self, node: str, *, cas: int | None = None) -> int:
         """Remove a node with its services and checks; an unknown one is refused only with `cas`."""
         row = self._find_node(node)
-        _check_removal(cas, row.node if row else None, "node %r", node)
+        old_node = None if row is None else row.node
+        _check_removal(cas, old_node, "node %r", node)
         if row is not None:
             self._remove_node(row)
         return now().index
@@ -290,7 +317,7 @@ class Services(ServiceTables):
         definitions. This suits callers that know only its description, such as a script that
         changes its tags.
         """
-        self._register(node, service, (), cas=cas, keep_checks=keep_checks)
+        self._register(node, service, results=(), cas=cas, keep_checks=keep_checks)
         return now().index
 
     def _register(
@@ -306,7 +333,8 @@ class Services(ServiceTables):
         node_row = self._require_node(node)
         old = self._instance_to_change(node, service.id)
         require_raft(service)
-        check_cas(cas, old.service if old else None, _SERVICE, service.id, node)
+        old_service = None if old is None else old.service
+        check_cas(cas, old_service, _SERVICE, service.id, node)
         if old is not None:
             checks = old.service.checks if keep_checks else service.checks
             service = evolve_unchecked(service, id=old.service.id, checks=checks)
@@ -319,7 +347,8 @@ class Services(ServiceTables):
             states[check_id] = new
         for state in results:
             self._require_free(node, state.id, old)
-            if state.id not in states and state.id.lower() in map(str.lower, states):
+            differs_in_case = state.id not in states and state.id.lower() in map(str.lower, states)
+            if differs_in_case:
                 raise Refused(f"check {state.id!r} has another spelling", CHECK_TAKEN)
             states[state.id] = state
         self._put_instance(old, node_row.node.name, service, states)
@@ -329,7 +358,8 @@ class Services(ServiceTables):
     def deregister_service(self, node: str, service_id: str, *, cas: int | None = None) -> int:
         """Remove a service with its checks. An unknown one is an error only with `cas`."""
         row = self._instance_to_change(node, service_id)
-        _check_removal(cas, row.service if row else None, _SERVICE, service_id, node)
+        old_service = None if row is None else row.service
+        _check_removal(cas, old_service, _SERVICE, service_id, node)
         if row is not None:
             self._remove_instance(row)
         return now().index
@@ -339,11 +369,13 @@ class Services(ServiceTables):
     def register_check(
         self, node: str, check: CheckState, service_id: str = "", *, cas: int | None = None
     ) -> int:
-        """Add or replace a service or node check that no agent runs."""
-        node_row = self._require_node(node)
-        owner: Owner | None = self._instance_to_change(node, service_id) if service_id else node_row
-        if owner is None:
-            raise unknown_service(service_id, node)
+        """Add or replace a check that no agent runs.
+
+        The check belongs to the service with `service_id`, or to the node itself if that is empty.
+        """
+        owner: Owner = self._require_node(node)
+        if service_id:
+            owner = self._require_instance(node, service_id)
         old = self._require_free(node, check.id, owner)
         check_cas(cas, old, _CHECK, check.id, node)
         if old is not None:
@@ -359,7 +391,8 @@ class Services(ServiceTables):
         A check that is part of a service's definition reappears when the service is re-registered.
         """
         check = self._check_to_change(node, check_id)
-        _check_removal(cas, check.state if check else None, _CHECK, check_id, node)
+        old_state = None if check is None else check.state
+        _check_removal(cas, old_state, _CHECK, check_id, node)
         if check is not None:
             self._remove_check(check.owner, check.state)
         return now().index
@@ -428,22 +461,27 @@ class Services(ServiceTables):
             return now().index
         require_raft(service)
         old = self._find_instance(node_row, service.id, exact=True)
-        if old is not None and service.enable_tag_override and not retag:
+        keep_tags = service.enable_tag_override and not retag
+        if old is not None and keep_tags:
             service = evolve_unchecked(service, tags=old.service.tags)
         self._put_instance(old, node_row.node.name, service, states)
         return index_of(service_topic(service.name))  # an earlier one, if nothing has changed
 
     def _remove_from_other_owner(self, node: str, check_id: str, service: Service | None) -> None:
-        """Free a check ID for a service, or with `None` for the node. Gossip health cannot move."""
+        """Remove a check, unless it already belongs to `service` (to the node, if that is `None`).
+
+        Raises `Refused` instead of removing the node's gossip health.
+        """
         node_row = self._require_node(node)
         if (existing := self._find_check(node_row, check_id, exact=True)) is None:
             return
         old_owner_id = existing.service.id if existing.service else None
         new_owner_id = service.id if service else None
-        if old_owner_id != new_owner_id:
-            if check_id == GOSSIP_CHECK:
-                raise _check_taken(check_id, node_row.node.name, existing.service)
-            self._remove_check(existing.owner, existing.state)
+        if old_owner_id == new_owner_id:
+            return
+        if check_id == GOSSIP_CHECK:
+            raise _check_taken(check_id, node_row.node.name, existing.service)
+        self._remove_check(existing.owner, existing.state)
 
     # The rows that a command changes. On the node of an agent only the exact ID matches. Otherwise
     # a write that follows a removal could reach another service, which its caller may not change.
@@ -467,7 +505,8 @@ class Services(ServiceTables):
         if (old := self._find_node(node.name)) is None:
             return None, node
         if keep_identity and (node.role, node.id) != (old.node.role, old.node.id):
-            node = evolve_unchecked(node, role=old.node.role, id=node.id or old.node.id)
+            node_id = node.id or old.node.id
+            node = evolve_unchecked(node, role=old.node.role, id=node_id)
         if old.node.name == node.name:
             return old, node
         # The names differ in case. An agent needs a row with the spelling that gossip uses.
@@ -477,8 +516,11 @@ class Services(ServiceTables):
         return old, evolve_unchecked(node, name=old.node.name)
 
     def _nodes_replaced_by(self, old: NodeRow | None, node: Node) -> list[NodeRow]:
-        """Return the nodes that are removed, because this one takes their ID."""
-        if not node.id or (old is not None and old.lower_id == node.id.lower()):
+        """Return the nodes that are removed because `node` takes their ID. Live agents stay."""
+        if not node.id:
+            return []
+        already_has_id = old is not None and old.lower_id == node.id.lower()
+        if already_has_id:
             return []
         rows = self.node_rows.where("lower_id", node.id.lower()).values()
         return [row for row in rows if not _is_alive(row)]
@@ -492,8 +534,16 @@ class Services(ServiceTables):
             )
         return row
 
+    def _require_instance(self, node: str, service_id: str) -> InstanceRow:
+        if (row := self._instance_to_change(node, service_id)) is None:
+            raise unknown_service(service_id, node)
+        return row
+
     def _require_free(self, node: str, check_id: str, owner: Owner | None) -> CheckState | None:
-        """Return the owner's check with this ID. Refuse an ID that is in use elsewhere."""
+        """Refuse a check ID that belongs to another owner. Return `owner`'s check, if it has one.
+
+        `owner` is `None` for a service that is not stored yet.
+        """
         if (existing := self._check_to_change(node, check_id)) is None:
             return None
         if existing.owner is not owner:
@@ -502,11 +552,20 @@ class Services(ServiceTables):
 
     def _stored_node_name(self, node: str) -> str:
         """Return the stored spelling of a node's name. An empty or unknown name stays as it is."""
-        row = self._find_node(node) if node else None
+        if not node:
+            return node
+        row = self._find_node(node)
         return node if row is None else row.node.name
 
     def _nodes_with(self, meta: Pairs) -> list[NodeRow]:
         return [row for row in self.node_rows.scan().values() if has_meta(row.node, meta)]
+
+    def _view_with_instances(self, node_row: NodeRow) -> NodeView:
+        return node_row.view(self._rows_on(node_row.node.name))
+
+
+def _latest_index(topics: Iterable[str]) -> int:
+    return max(map(index_of, topics))
 
 
 def has_meta(owner: Node | Service, wanted: Iterable[tuple[str, str]]) -> bool:
@@ -533,15 +592,17 @@ def need_to_change(node: str, name: str | None, *, remove: bool = False) -> Need
     """Return the permission needed to change a service or one of its checks.
 
     Args:
-        node: where it is registered.
-        name: the service name. Without one, the permission for the node counts.
-        remove: true if the permission for the node is enough in any case.
+        node: the node on which the service is registered.
+        name: the service's name. Without one, write access to the node is required instead.
+        remove: true for a removal, for which write access to the node is also sufficient.
 
     """
     on_node = Need("node", WRITE, node)
     if not name:
         return on_node
-    return Need("service", WRITE, name, instead=on_node if remove else None)
+    if remove:
+        return Need("service", WRITE, name, instead=on_node)
+    return Need("service", WRITE, name)
 
 
 def unknown_service(service_id: str, node: str) -> Refused:
@@ -578,6 +639,13 @@ def require_raft(service: Service) -> None:
         raise ValueError("a service with gossip replication must be registered with its agent")
 
 
+def _stays_unchanged(old: NodeRow | None, node: Node, *, update: bool) -> bool:
+    """Return whether `register_node` leaves an existing node as it is."""
+    if old is None:
+        return False
+    return not update or old.node == node
+
+
 def _is_alive(row: NodeRow) -> bool:
     """Return whether a node has an agent that has not failed."""
     return row.health is not None and row.health.status is not Status.CRITICAL
@@ -585,7 +653,8 @@ def _is_alive(row: NodeRow) -> bool:
 
 def _is_reserved_against(row: NodeRow, node: Node) -> bool:
     """Return whether a row belongs to a live agent whose ID differs from the node's."""
-    return _is_alive(row) and row.lower_id not in ("", node.id.lower())
+    has_another_id = bool(row.lower_id) and row.lower_id != node.id.lower()
+    return _is_alive(row) and has_another_id
 
 
 def _node_check(node_row: NodeRow, check: OwnedCheck) -> NodeCheck:

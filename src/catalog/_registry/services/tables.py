@@ -43,7 +43,7 @@ def service_topic(name: str) -> str:
 
 
 def node_topic(name: str) -> str:
-    """Return the topic of a node and of all that is on it."""
+    """Return the topic of a node, with its instances and checks."""
     return f"node/{name.lower()}"
 
 
@@ -79,13 +79,22 @@ class NodeRow:
 
     def view(self, rows: Iterable[InstanceRow] = ()) -> NodeView:
         """Return a view of the node with the given instances."""
-        indexes = self.node.create_index, self.modify_index
-        return NodeView(self.node, self.health, *indexes, tuple(map(self.join, rows)), self.checks)
+        return NodeView(
+            node=self.node,
+            health=self.health,
+            create_index=self.node.create_index,
+            modify_index=self.modify_index,
+            instances=tuple(map(self.join, rows)),
+            checks=self.checks,
+        )
 
     def join(self, row: InstanceRow) -> Instance:
-        """Return an instance on this node."""
-        indexes = row.service.create_index, max(row.modify_index, self.modify_index)
-        return Instance(self.node, row.service, self.health, row.checks, *indexes, self.checks)
+        """Combine this node with the row of one of its services into an `Instance`."""
+        create_index = row.service.create_index
+        modify_index = max(row.modify_index, self.modify_index)
+        return Instance(
+            self.node, row.service, self.health, row.checks, create_index, modify_index, self.checks
+        )
 
 
 @frozen
@@ -99,7 +108,7 @@ class InstanceRow:
 
     @property
     def states(self) -> States:
-        """All checks."""
+        """The service's checks, by ID."""
         return {state.id: state for state in self.checks}
 
     @property
@@ -154,6 +163,7 @@ class ServiceTables:
     """The instances, keyed by `(node name, service ID)`."""
 
     def _find_node(self, name: str) -> NodeRow | None:
+        """Return a node. Fall back to one whose name differs only in case."""
         if (row := self.node_rows.get(name)) is not None:
             return row
         case_variants = self.node_rows.where("lower_name", name.lower())
@@ -166,41 +176,47 @@ class ServiceTables:
             return row
         key = node_row.node.name, id.lower()
         with_capitals = self.instance_rows.where("lower_key", key).values()
-        return self.instance_rows.get(key) or next(iter(with_capitals), None)
+        if (in_lower_case := self.instance_rows.get(key)) is not None:
+            return in_lower_case
+        return next(iter(with_capitals), None)
 
     def _find_check(self, node_row: NodeRow, id: str, *, exact: bool) -> OwnedCheck | None:
         """Return a check of a node or of its services; see `_find_instance` for `exact`."""
-        lower = id.lower()
-        services = self.instance_rows.where("check_keys", (node_row.node.name, lower)).values()
-        owners: tuple[Owner, ...] = (node_row, *services)
+        lower_id = id.lower()
+        instances = self.instance_rows.where("check_keys", (node_row.node.name, lower_id)).values()
+        owners: tuple[Owner, ...] = (node_row, *instances)
         matches = {
             state.id: OwnedCheck(owner, state)
             for owner in owners
             for state in owner.states.values()
-            if state.id.lower() == lower
+            if state.id.lower() == lower_id
         }
-        return matches.get(id if exact else _stored_name(id, matches))
+        stored_id = id if exact else _stored_name(id, matches)
+        return matches.get(stored_id)
 
     def _rows_on(self, node: str) -> Collection[InstanceRow]:
         return self.instance_rows.where("node", node).values()
 
     @cached_property
     def _views(self) -> dict[str, View]:
-        """The last result of `_view` for each service that exists; only in this process."""
+        """A cache of the last `_view` of each service, by lower-case name. It is not replicated."""
         return {}
 
     def _view(self, name: str) -> View:
-        """Return the instances of a service. Whatever has not changed stays the same object."""
-        lower = name.lower()
+        """Return the instances of a service. Unchanged instances come from the cache."""
+        lower_name = name.lower()
         index = index_of(service_topic(name))
         # A command bypasses the cache, because its writes may still be undone.
         cache = {} if quorum.current_call().is_command else self._views
-        view = cache.get(lower)
+        view = cache.get(lower_name)
         if view is None or view.index != index:
-            view = View(index, name, self._instances_of(lower, view.instances if view else ()))
+            cached_instances = () if view is None else view.instances
+            view = View(index, name, self._instances_of(lower_name, cached_instances))
             if view.instances:
-                cache[lower] = view
-        return view if view.name == name else View(index, name, view.instances)
+                cache[lower_name] = view
+        if view.name != name:  # it was cached for a reader that spells the name differently
+            return View(index, name, view.instances)
+        return view
 
     def _instances_of(self, lower_name: str, cached: Iterable[Instance]) -> tuple[Instance, ...]:
         """Join a service's rows with their nodes, reusing the cached instances that are current."""
@@ -216,7 +232,7 @@ class ServiceTables:
         return tuple(instances)
 
     def _put_node(self, old: NodeRow | None, node: Node, states: States) -> None:
-        """Give a node this description, and exactly these checks of its own."""
+        """Store a node, and replace its own checks with `states`. Do nothing if nothing differs."""
         before = {} if old is None else old.states
         after = _with_indexes(states, before)
         old_node = None if old is None else old.node
@@ -239,7 +255,7 @@ class ServiceTables:
     def _put_instance(
         self, old: InstanceRow | None, node: str, service: Service, states: States
     ) -> None:
-        """Give an instance this definition, and exactly these checks."""
+        """Store a service, and replace its checks with `states`. Do nothing if nothing differs."""
         before = {} if old is None else old.states
         after = _with_indexes(states, before)
         old_service = None if old is None else old.service
@@ -247,19 +263,22 @@ class ServiceTables:
         is_redefined = service is not old_service
         if not is_redefined and after == before:
             return
-        ids = dict.fromkeys((*service.named_checks(), *sorted(after)))
-        checks = tuple([after[check_id] for check_id in ids if check_id in after])
+        # The checks of the definition come first, in its order. The others follow, sorted by ID.
+        ordered_ids = dict.fromkeys((*service.named_checks(), *sorted(after)))
+        checks = tuple([after[check_id] for check_id in ordered_ids if check_id in after])
         new = InstanceRow(node, service, checks, now().index)
         self.instance_rows.put((node, service.id), new)
         announce("instance_changed", old, new)
-        definitions = [DEFINITIONS] if is_redefined else []
-        note_change(service_topic(service.name), node_topic(node), *definitions)
+        topics = [service_topic(service.name), node_topic(node)]
+        if is_redefined:
+            topics.append(DEFINITIONS)
+        note_change(*topics)
         if old is not None and old.service.name != service.name:
             self._record_instance_removal(old)
         _record_check_changes(node, before, after, is_redefined=is_redefined)
 
     def _put_checks(self, owner: Owner, states: States) -> None:
-        """Give a node or an instance exactly these checks."""
+        """Replace all checks of a node or an instance with `states`."""
         if isinstance(owner, NodeRow):
             self._put_node(owner, owner.node, states)
         else:
@@ -275,7 +294,7 @@ class ServiceTables:
         announce("instance_changed", row, None)
         note_change(node_topic(row.node), DEFINITIONS)
         self._record_instance_removal(row)
-        _record_check_changes(row.node, row.states, {})
+        _record_check_changes(row.node, before=row.states, after={})
 
     def _remove_node(self, row: NodeRow) -> None:
         name = row.node.name
@@ -284,14 +303,15 @@ class ServiceTables:
         self.node_rows.pop(name)
         announce("node_changed", row, None)
         note_change(NODES, node_topic(name))
-        if self._find_node(name) is None:
+        if self._find_node(name) is None:  # nodes whose names differ only in case share a topic
             note_end(node_topic(name))
-        _record_check_changes(name, row.states, {})
+        _record_check_changes(name, before=row.states, after={})
         announce("node_removed", name)
 
     def _record_instance_removal(self, row: InstanceRow) -> None:
         """Note that a service has lost an instance, which may have been its last one."""
-        if self.instance_rows.where("lower_name", row.lower_name, limit=1):
+        has_instances = bool(self.instance_rows.where("lower_name", row.lower_name, limit=1))
+        if has_instances:
             note_change(service_topic(row.lower_name))
         else:
             note_end(service_topic(row.lower_name))
@@ -299,7 +319,10 @@ class ServiceTables:
 
 
 def _stored_name(requested_name: str, case_variants: Collection[str]) -> str:
-    """Return the stored spelling of a name; an unknown one stays as it is."""
+    """Choose among the stored spellings of a name: the exact one, lower case, or else the first.
+
+    If there are none, return the requested name.
+    """
     for spelling in (requested_name, requested_name.lower()):
         if spelling in case_variants:
             return spelling
@@ -308,11 +331,13 @@ def _stored_name(requested_name: str, case_variants: Collection[str]) -> str:
 
 def _with_index(new: Indexed, old: Indexed | None) -> Indexed:
     """Return the value to store: `old` if nothing has changed, or else `new` with its indexes."""
-    return old if old is not None and old == new else written(new, old)
+    if old is not None and old == new:  # the comparison ignores the indexes
+        return old
+    return written(new, old)
 
 
 def _with_indexes(states: States, before: States) -> States:
-    """Return checks with their indexes set. An unchanged check stays the same object."""
+    """Return checks with truncated texts and with indexes. An unchanged one is the old object."""
     return {
         check_id: _with_index(state.clipped(), before.get(check_id))
         for check_id, state in states.items()
@@ -323,6 +348,7 @@ def _record_check_changes(
     node: str, before: States, after: States, *, is_redefined: bool = False
 ) -> None:
     """Advance the indexes of the affected statuses, and announce removed or critical checks."""
+    # `is_redefined` means that the checks' node or service has changed. Lists of checks include it.
     for check_id in {**before, **after}:
         old = before.get(check_id)
         new = after.get(check_id)

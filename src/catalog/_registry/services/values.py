@@ -10,7 +10,7 @@ node and the results of their checks: everything that a consumer needs to choose
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from sys import intern
 from typing import Any, Final
 
@@ -129,7 +129,8 @@ class Service(quorum.Immutable):
         for check in value:
             if not isinstance(check, Check):
                 raise TypeError(f"Service.checks must hold checks, not {check!r}")
-        if len(value) > 1 and len(self.named_checks()) != len(value):
+        has_duplicate_ids = len(value) > 1 and len(self.named_checks()) != len(value)
+        if has_duplicate_ids:
             raise ValueError(f"Service.checks: two checks of {self.id!r} have one id")
 
     def named_checks(self) -> dict[str, Check]:
@@ -139,11 +140,14 @@ class Service(quorum.Immutable):
         `service:<id>:<n>`, counted from 1.
         """
         if len(self.checks) == 1:
-            return {self.checks[0].id or f"service:{self.id}": self.checks[0]}
-        return {
-            check.id or f"service:{self.id}:{number}": check
-            for number, check in enumerate(self.checks, 1)
-        }
+            (check,) = self.checks
+            check_id = check.id or f"service:{self.id}"
+            return {check_id: check}
+        checks_by_id = {}
+        for number, check in enumerate(self.checks, start=1):
+            check_id = check.id or f"service:{self.id}:{number}"
+            checks_by_id[check_id] = check
+        return checks_by_id
 
     def without_credentials(self) -> Service:
         """Return a copy with any credentials removed from its checks."""
@@ -154,7 +158,8 @@ class Service(quorum.Immutable):
         """Filter as in `Caller.visible`. Seeing credentials requires permission to register."""
         if not caller.may_read("service", self.name):
             return None
-        return self if caller.may(Need("service", WRITE, self.name)) else self.without_credentials()
+        may_register = caller.may(Need("service", WRITE, self.name))
+        return self if may_register else self.without_credentials()
 
 
 @frozen
@@ -202,8 +207,12 @@ class CheckState(quorum.Immutable):
 
     @classmethod
     def begin(cls, id: str, check: Check, service: str) -> CheckState:
-        """Return the state of a check that has no result yet."""
-        name = intern(check.name or (f"Service {service!r} check" if service else id))
+        """Return the state of a check that has no result yet.
+
+        `service` is the name of the check's service, or empty for a node check.
+        """
+        default_name = f"Service {service!r} check" if service else id
+        name = intern(check.name or default_name)  # many instances share the same name
         return evolve_unchecked(  # copying any state is faster than validating a new one
             ALIVE,
             id=id,
@@ -216,10 +225,12 @@ class CheckState(quorum.Immutable):
 
     def clipped(self) -> CheckState:
         """Return a copy with its strings truncated to `OUTPUT_CHARS_MAX` characters."""
-        if max(len(self.output), len(self.name), len(self.notes)) <= OUTPUT_CHARS_MAX:
+        longest = max(len(self.output), len(self.name), len(self.notes))
+        if longest <= OUTPUT_CHARS_MAX:
             return self
-        texts = {name: clip(getattr(self, name)) for name in ("output", "name", "notes")}
-        return evolve_unchecked(self, **texts)
+        return evolve_unchecked(
+            self, output=clip(self.output), name=clip(self.name), notes=clip(self.notes)
+        )
 
 
 ALIVE: Final = CheckState(GOSSIP_CHECK, Status.PASSING, "Agent alive and reachable")
@@ -233,8 +244,12 @@ NODE_MAINTENANCE: Final = "_node_maintenance"
 
 def maintenance_check(service_id: str, reason: str) -> CheckState:
     """Return the critical check of a service in maintenance, or of a node if the ID is empty."""
-    noun = "Service" if service_id else "Node"
-    check_id = SERVICE_MAINTENANCE + service_id if service_id else NODE_MAINTENANCE
+    if service_id:
+        noun = "Service"
+        check_id = SERVICE_MAINTENANCE + service_id
+    else:
+        noun = "Node"
+        check_id = NODE_MAINTENANCE
     notes = reason or (
         f"Maintenance mode is enabled for this {noun.lower()}, but no reason was provided."
     )
@@ -262,7 +277,9 @@ class Instance(quorum.Immutable):
     @property
     def status(self) -> Status:
         """The most severe status of all checks of the node and the service."""
-        return PASSING if self.healthy else worst(state.status for state in self.all_checks)
+        if self.healthy:  # the common case, which is faster to test
+            return PASSING
+        return worst(state.status for state in self.all_checks)
 
     @property
     def all_checks(self) -> tuple[CheckState, ...]:
@@ -276,8 +293,8 @@ class Instance(quorum.Immutable):
         for state in self.node_checks + self.checks:
             if state.status is not PASSING:
                 return False
-        health = self.node_health
-        return (health is None or health.status is PASSING) and not self.service.terminating
+        is_node_healthy = self.node_health is None or self.node_health.status is PASSING
+        return is_node_healthy and not self.service.terminating
 
     @property
     def address(self) -> str:
@@ -291,9 +308,9 @@ class Instance(quorum.Immutable):
 
     def visible_to(self, caller: Caller) -> Instance | None:
         """See `Caller.visible`."""
-        may_read = caller.may_read
-        is_visible = may_read("node", self.node.name) and may_read("service", self.service.name)
-        return self if is_visible else None
+        if not caller.may_read("node", self.node.name):
+            return None
+        return self if caller.may_read("service", self.service.name) else None
 
 
 @frozen
@@ -351,21 +368,26 @@ class View(quorum.Immutable):
         """Return a view filtered by health or tag."""
         if not healthy and tag is None:
             return self
-        instances = [
-            row
-            for row in self.instances
-            if (not healthy or row.healthy) and (tag is None or tag in row.service.tags)
-        ]
-        if len(instances) == len(self.instances) and type(self) is View:  # and not an `Answer`
+        selected: Sequence[Instance] = self.instances
+        if healthy:
+            selected = [instance for instance in selected if instance.healthy]
+        if tag is not None:
+            selected = [instance for instance in selected if tag in instance.service.tags]
+        is_unchanged = len(selected) == len(self.instances)
+        if is_unchanged and type(self) is View:  # a filtered `Answer` always becomes a plain view
             return self
-        return View(self.index, self.name, tuple(instances))
+        return View(self.index, self.name, tuple(selected))
 
     def visible_to(self, caller: Caller) -> View:
-        """Filter as in `Caller.visible`, but never make a hidden service look absent."""
+        """Remove the instances that the caller may not read; see `Caller.visible`.
+
+        Even an anonymous caller is told that the result was filtered. Otherwise it would take a
+        hidden service for one that has no instances.
+        """
         if caller.reads_all("node", "service"):
             return self
         caller.disclose()
-        # The service comes first, so that `filtered` does not show whether it exists.
+        # Check the service before the nodes, so that `filtered` does not reveal whether it exists.
         if not caller.may_read("service", self.name):
             shown: tuple[Instance, ...] = ()
         elif caller.reads_all("node"):

@@ -46,18 +46,25 @@ class Sessions(quorum.lowlevel.Expiring):
     @needs()
     def get(self, session: str) -> Reply[SessionRecord | None]:
         """Return a session by ID. The reply's value is `None` if it does not exist."""
-        row = self.rows.get(session)
-        return reply(row, index_of(_session_topic(session)) if row is None else row.modify_index)
+        if (row := self.rows.get(session)) is None:
+            return reply(None, index_of(_session_topic(session)))
+        return reply(row, row.modify_index)
 
     @needs()
     def all(self, node: str = "") -> Reply[tuple[SessionRecord, ...]]:
-        """Return all sessions, or one node's sessions, sorted by ID."""
-        rows = self.rows.where("lower_node", node.lower()) if node else self.rows.scan()
-        return reply(tuple(rows.values()), index_of(_node_topic(node) if node else ANY_SESSION))
+        """Return the sessions of `node`, or by default those of all nodes, sorted by ID."""
+        if node:
+            rows = self.rows.where("lower_node", node.lower())
+            topic = _node_topic(node)
+        else:
+            rows = self.rows.scan()
+            topic = ANY_SESSION
+        return reply(tuple(rows.values()), index_of(topic))
 
     def _permissions_to_create(self, session: SessionRecord) -> Need:
         """Rules are matched against the node's stored name, however the caller spells it."""
-        return Need("session", WRITE, registry().services._stored_node_name(session.node))  # noqa: SLF001 - hidden from clients
+        node = registry().services._stored_node_name(session.node)  # noqa: SLF001 - hidden from clients
+        return Need("session", WRITE, node)
 
     def _permissions_to_change(self, session: str) -> Need:
         row = self.rows.get(session)
@@ -71,7 +78,8 @@ class Sessions(quorum.lowlevel.Expiring):
         node = services.read_node(session.node).node.name
         for check_id in session.checks:
             state = services.read_check(node, check_id).state
-            if state.id != check_id:  # the session would not end with a check of another spelling
+            # `read_check` ignores case, but a failing check finds its sessions by its exact ID.
+            if state.id != check_id:
                 raise unknown_check(check_id, node)
             if state.status is Status.CRITICAL:
                 raise Refused(
@@ -85,7 +93,8 @@ class Sessions(quorum.lowlevel.Expiring):
     @quorum.command
     def create_detached(self, session: SessionRecord) -> int:
         """Create a session that depends only on its TTL, for a program without an agent."""
-        if session.node != NO_AGENT or session.checks or session.ttl is None:
+        is_detached = session.node == NO_AGENT and not session.checks
+        if not is_detached or session.ttl is None:
             raise Refused(f"a detached session needs the node {NO_AGENT!r}, a TTL, and no checks")
         return self._add(session)
 
@@ -93,8 +102,8 @@ class Sessions(quorum.lowlevel.Expiring):
         if session.id in self.rows:
             text = f"session {session.id!r} already exists: choose another ID at random"
             raise Refused(text, Refusal.ID_TAKEN)
-        self.rows.put(session.id, written(session, None))
-        self.renew(session.id)
+        self.rows.put(session.id, written(session, old=None))
+        self.renew(session.id)  # starts the timer of its TTL
         note_change(ANY_SESSION, _node_topic(session.node))
         return now().index
 
@@ -124,9 +133,11 @@ class Sessions(quorum.lowlevel.Expiring):
         return self.timers.earliest()
 
     def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
-        expire_due_timers(
-            self.timers, self.destroy, lambda key: f"a session on {self.rows[key].node!r}"
-        )
+        expire_due_timers(self.timers, end=self.destroy, describe=self._describe)
+
+    def _describe(self, session: str) -> str:
+        """Describe a session for a log message, without revealing its ID."""
+        return f"a session on {self.rows[session].node!r}"
 
     def _on_node_removed(self, node: str) -> None:
         for session in self.rows.where("node", node):
