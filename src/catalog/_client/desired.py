@@ -30,7 +30,7 @@ class Write(Protocol[V_contra]):
     """Makes one attempt to store a value."""
 
     async def __call__(self, value: V_contra, /, *, is_update: bool) -> None:
-        """`is_update` is true if the program has just asked for this write, and awaits it."""
+        """Store `value`. `is_update` is true if the program awaits this in `Desired.update`."""
 
 
 @frozen(eq=False)
@@ -76,8 +76,8 @@ class Desired(Generic[V]):
         """The last value that was written, or else the first one. It stands in after a refusal."""
         self.problem = "it has not been written yet"
         """The last loss or failure, or an empty string if a write has succeeded since."""
-        self._doubts = 0
-        """Counts the calls of `doubt`, because a write does not settle one that came during it."""
+        self._doubt_count = 0
+        """Counts the calls of `mark_in_doubt`, so that a write notices one made while it ran."""
 
         self._lock = trio.Lock()
         self._wakeup = trio.Event()
@@ -85,7 +85,7 @@ class Desired(Generic[V]):
 
     @property
     def value(self) -> V:
-        """The newest value that was not refused. An update counts once its call has ended."""
+        """The newest value that was not refused. An `update` shows here once it has finished."""
         return self._wanted.value
 
     @property
@@ -95,11 +95,16 @@ class Desired(Generic[V]):
 
     @property
     def is_due(self) -> bool:
-        """True while the registry may lack `value`."""
-        return self.has_problem or self._wanted is not self._accepted
+        """True while a write is needed, because the registry may lack `value`."""
+        has_unwritten_update = self._wanted is not self._accepted
+        return self.has_problem or has_unwritten_update
 
     async def update(self, value: V) -> None:
-        """Write a new value now, or raise. Unless it is refused, `run` then writes it later."""
+        """Write a new value now, and raise the error if that fails.
+
+        After a transient error or a cancellation, the value is still wanted, and `run` writes it
+        later. After a refusal, the value is dropped.
+        """
         version = _Version(next(self._numbers), value)
         is_refused = False
         try:
@@ -112,33 +117,35 @@ class Desired(Generic[V]):
             is_refused = True
             raise
         finally:
-            if not is_refused and version.number > self._wanted.number:
+            is_newest = version.number > self._wanted.number
+            if is_newest and not is_refused:
                 self._wanted = version
             if self.is_due:
                 self._wakeup.set()
 
     def defer(self, value: V) -> None:
-        """While there is a `problem`, leave a new value to the next attempt of `run`."""
+        """Replace the value without writing it. Call this only while `run` retries a `problem`."""
         self._wanted = _Version(next(self._numbers), value)
 
-    def doubt(self, reason: str) -> None:
+    def mark_in_doubt(self, reason: str) -> None:
         """Note that the registry may have lost the value, so that `run` writes it at once."""
         self.problem = reason
-        self._doubts += 1
+        self._doubt_count += 1
         self._wakeup.set()
 
-    def omit_recovery(self) -> None:
-        """Do not log the current write as a success, because the value was deleted on purpose."""
+    def skip_recovery_log(self) -> None:
+        """Do not log that the value is written again, because it was deleted on purpose."""
         self._outage.ended()
 
     async def run(self) -> None:
         """Write the value whenever it is due, until cancelled."""
         while True:
-            await self.settle(retry_on=(Exception,))  # a rule or a permission may change again
+            # Even a refusal is retried, because the rule or permission that caused it may change.
+            await self.settle(retry_on=(Exception,))
             await self._wakeup.wait()
 
     async def settle(self, *, retry_on: Errors) -> None:
-        """Write until the registry has the newest value. Raise any error but those given."""
+        """Write until the registry has the newest value. Errors not in `retry_on` are raised."""
         pauses = self._new_pauses()
         self._wakeup = trio.Event()
         while self.is_due:
@@ -153,13 +160,14 @@ class Desired(Generic[V]):
                     await self._wakeup.wait()
                 await self._before_retry()
             self._wakeup = trio.Event()
-        if self._outage.ended():
+        has_recovered = self._outage.ended()
+        if has_recovered:
             log_event(WARNING, "written", "%(subject)s is written now", subject=self._subject)
 
     async def _store_newest(self) -> None:
         """Make one attempt to write the newest value. If it is refused, write the former one."""
         async with self._lock:
-            if not self.is_due:  # an update has come first
+            if not self.is_due:  # `update` has written the value while this task awaited the lock
                 return
             version = self._wanted
             try:
@@ -167,7 +175,8 @@ class Desired(Generic[V]):
             except self._transient:
                 raise
             except Exception as refusal:
-                if version is self._accepted:
+                has_former_value = version is not self._accepted
+                if not has_former_value:
                     raise
                 await self._fall_back(version, refusal)
 
@@ -184,14 +193,15 @@ class Desired(Generic[V]):
         log_event(WARNING, "update_refused", text, subject=self._subject, error=reason_of(refusal))
 
     async def _store(self, version: _Version[V], *, is_update: bool) -> None:
-        """Write a value, and clear `problem` unless a new doubt has arisen meanwhile."""
-        doubts_before = self._doubts
+        """Write a value. Clear `problem`, unless `mark_in_doubt` was called during the write."""
+        doubts_before = self._doubt_count
         await self._write(version.value, is_update=is_update)
         self._accepted = version
-        if self._doubts == doubts_before:
+        if self._doubt_count == doubts_before:
             self.problem = ""
 
     def _log_failure(self, error: Exception) -> None:
-        if self._outage.failed(type(error).__name__, trio.current_time()):
+        should_log = self._outage.failed(type(error).__name__, trio.current_time())
+        if should_log:
             text = "%(subject)s is not written yet, and this program keeps trying: %(error)s"
             log_event(WARNING, "not_written", text, subject=self._subject, error=self.problem)

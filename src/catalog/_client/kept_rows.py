@@ -51,8 +51,10 @@ SAFE_FRACTION: Final = 0.9
 """The fraction of the TTL for which a holder relies on a renewal. The rest allows for clocks
 that run at different speeds, and for the block to end."""
 FOLDED_TTL_SECONDS_MIN: Final = 10.0
-"""A row with a shorter TTL takes the ordinary command. A server needs 3 s to notice that it is
-isolated, so the row could expire while it waits for that server's fold."""
+"""A row with a shorter TTL is not renewed through the relay. A server needs 3 s to notice that it
+is isolated, so the row could expire while that server holds its renewal back."""
+SLOW_WRITE_FRACTION: Final = 2 * RENEW_FRACTION
+"""A write that takes longer than this fraction of the row's TTL is repeated."""
 PROMPT_WRITE_SECONDS: Final = 2.0
 """A hold that is missing this soon after its write has not expired: the command never took it."""
 REMOVED_REASON: Final = "it has expired, or a command has removed it"
@@ -115,7 +117,8 @@ class KeptRow(Generic[Row]):
         if self._final_reason is not None:
             reason = self._final_reason
         elif self._has_hold.is_set():
-            reason = f"it was not renewed in time: {self._renewal.problem or PAUSED_REASON}"
+            cause = self._renewal.problem or PAUSED_REASON
+            reason = f"it was not renewed in time: {cause}"
         else:
             reason = self._desired.problem
         name = f"row {self.key!r} of {self._command.__qualname__}" if self.key else self._name
@@ -143,18 +146,19 @@ class KeptRow(Generic[Row]):
             ValueError: the new row has a different key.
 
         """
-        if self._has_ended:
+        if self._is_permanently_lost:
             raise RowLost(self.lost)
         if self.lost and not self._desired.has_problem:
-            self._desired.doubt(self.lost)
+            self._desired.mark_in_doubt(self.lost)
         if self._desired.has_problem:  # the caller need not wait for one more attempt to fail
             self._desired.defer(row)
             await trio.lowlevel.checkpoint()
             return False
-        with suppress(*TRANSIENT_ERRORS):
+        try:
             await self._desired.update(row)
-            return True
-        return False
+        except TRANSIENT_ERRORS:
+            return False
+        return True
 
     @asynccontextmanager
     async def block(
@@ -165,7 +169,8 @@ class KeptRow(Generic[Row]):
             if late_start is None:
                 await self._desired.settle(retry_on=TRANSIENT_ERRORS)
             else:
-                await late_start.unless_outage(partial(self._desired.settle, retry_on=(RowHeld,)))
+                first_write = partial(self._desired.settle, retry_on=(RowHeld,))
+                await late_start.write_unless_outage(first_write)
             async with background_task(nursery, self._keep_alive):
                 yield self
         finally:
@@ -174,7 +179,7 @@ class KeptRow(Generic[Row]):
             await release_soon(self._release, nursery)
 
     @property
-    def _has_ended(self) -> bool:
+    def _is_permanently_lost(self) -> bool:
         """True once the row is permanently lost."""
         return self._final_reason is not None
 
@@ -194,7 +199,7 @@ class KeptRow(Generic[Row]):
         return renewal
 
     async def _renew(self, relay: RelayClient | None, ttl: float) -> bool:
-        """Renew the hold, in a fold if possible. Return false if it is gone."""
+        """Renew the hold, through `relay` if there is one. Return false if the hold is gone."""
         if relay is not None:
             token = self._servers().token or ""
             is_renewed = await relay.renew(token, self._holder.id, ttl)
@@ -203,25 +208,28 @@ class KeptRow(Generic[Row]):
         try:
             return await self._servers().do(Holders.renew, self._holder.id)
         except Denied:  # access control also denies the renewal of a hold that is gone
-            if await self._find_hold() is not None:
+            hold = await self._find_hold()
+            if hold is not None:
                 raise
             return False
 
     def _end(self, reason: str) -> None:
         """Mark the row as permanently lost."""
-        has_expired = self._holder.exclusive and self.seconds_left() == 0
-        if not has_expired:  # otherwise `lost` must keep reporting the expiry
+        # If an exclusive row has already expired, `lost` must keep giving that as the reason.
+        is_lost_by_expiry = self._holder.exclusive and self.seconds_left() == 0
+        if not is_lost_by_expiry:
             self._final_reason = reason
         self._renewal.lose()
 
     def _note_removal(self) -> None:
-        """React to the news that the servers have no hold of this block."""
+        """Record that the servers no longer have this block's hold, and have it written again."""
         self._has_hold = trio.Event()
         self._renewal.lose()
-        self._desired.doubt(REMOVED_REASON)
+        self._desired.mark_in_doubt(REMOVED_REASON)
         log_event(WARNING, "row_lost", "%(reason)s. This program writes it again", reason=self.lost)
 
     async def _find_hold(self) -> RowHold | None:
+        """Return this block's hold as the servers have it, or `None` if they have none."""
         return await self._servers().read(Holders.find, self._holder.id)
 
     async def _keep_alive(self) -> None:
@@ -231,19 +239,21 @@ class KeptRow(Generic[Row]):
                 nursery.start_soon(self._desired.run)
                 while True:
                     await self._has_hold.wait()
-                    has_hold = self._has_hold
+                    event_of_hold = self._has_hold
                     await self._renewal.run()
-                    if self._has_ended:
+                    if self._is_permanently_lost:
                         return
-                    was_noted_by_write = self._has_hold is not has_hold
-                    if not was_noted_by_write:
+                    # A write may have noticed the removal first, which replaces the event.
+                    is_removal_noted = self._has_hold is not event_of_hold
+                    if not is_removal_noted:
                         self._note_removal()
         finally:
             self._end(ENDED_REASON)
 
     async def _write(self, row: Row, /, *, is_update: bool) -> None:
         """Change the row if this block holds it, or else acquire a hold."""
-        if is_update and self._desired.has_problem:  # it has queued behind a write that has failed
+        if is_update and self._desired.has_problem:
+            # An earlier write failed while this update waited for its turn, so leave it to a retry.
             raise Unavailable(self._desired.problem)
         if not self._has_hold.is_set():
             await self._acquire(row)
@@ -259,7 +269,8 @@ class KeptRow(Generic[Row]):
         except Refused as refused:
             if refused.code != NOT_HELD:
                 raise
-            if self._has_hold.is_set() and not self._has_ended:
+            is_removal_noted = not self._has_hold.is_set() or self._is_permanently_lost
+            if not is_removal_noted:
                 self._note_removal()
             return False
         return True
@@ -274,10 +285,11 @@ class KeptRow(Generic[Row]):
             raise
         hold = await self._find_hold()
         elapsed = trio.current_time() - sent_at
-        if hold is None and elapsed < PROMPT_WRITE_SECONDS:
+        was_never_held = hold is None and elapsed < PROMPT_WRITE_SECONDS
+        if was_never_held:
             name = self._command.__qualname__
             raise Refused(f"the row is not there: {name} must pass it to `KeptTable.hold`")
-        if hold is None or elapsed > 2 * RENEW_FRACTION * hold.ttl:
+        if hold is None or elapsed > SLOW_WRITE_FRACTION * hold.ttl:
             raise Unavailable("the servers answer slowly")
         self.key = hold.key
         self._renewal = self._new_renewal(ttl=hold.ttl, sent_at=sent_at)
@@ -297,7 +309,7 @@ class KeptRow(Generic[Row]):
                 await self._wait_for_release(rival)
 
     async def _wait_for_release(self, fingerprint: str) -> None:
-        """Wait until a hold is gone. Unlike repeated attempts, a watch adds nothing to the log."""
+        """Wait until a hold is gone. A watch, unlike retries, adds no entries to the Raft log."""
         async for exists in self._servers().watch(Holders.exists, fingerprint):
             if not exists:
                 return
@@ -331,7 +343,7 @@ class ExclusiveRow(Leased, KeptRow[Row]):
         self._holder = evolve(self._holder, exclusive=True)
 
     async def put(self, row: Row) -> bool:
-        """See `KeptRow.put`. Nothing is written later, when another block may have the row."""
+        """See `KeptRow.put`. A failed write is not retried: another block may get the row."""
         self.check()
         is_changed = await self._change(row)
         if not is_changed:
@@ -342,7 +354,7 @@ class ExclusiveRow(Leased, KeptRow[Row]):
     async def block(
         self, nursery: trio.Nursery, _late_start: LateStart | None, /
     ) -> AsyncIterator[KeptRow[Row]]:
-        """See `KeptRow.block`. Only the servers can grant the row, so it never starts late."""
+        """See `KeptRow.block`. Even in an outage, the block waits until it holds the row."""
         try:
             await self._desired.settle(retry_on=TRANSIENT_ERRORS)
             async with background_task(nursery, self._keep_alive):
@@ -358,6 +370,7 @@ class ExclusiveRow(Leased, KeptRow[Row]):
                 await release_soon(self._release, nursery, wait_seconds)
 
     def _note_removal(self) -> None:
+        """Mark the row as permanently lost, because an exclusive row is never written again."""
         self._end(REMOVED_REASON)
 
     async def _keep_alive(self) -> None:
@@ -371,12 +384,16 @@ class ExclusiveRow(Leased, KeptRow[Row]):
             self._end(ENDED_REASON)
 
     async def _watch_hold(self) -> None:
-        """Learn as soon as a standby does that a restore or a command has removed the hold."""
+        """Watch for the removal of the hold, for example by a command or a restored backup.
+
+        The next renewal would notice it too late, because a waiting block takes the row at once.
+        """
         for pause in self._new_pauses():
             with suppress(QuorumError):
                 await self._wait_for_release(quorum.caller_of(self._holder.id))
                 # The watch may be on a server that has not applied the acquisition yet.
-                if await self._find_hold() is None:
+                hold = await self._find_hold()
+                if hold is None:
                     self._note_removal()
                     return
             await trio.sleep(pause)

@@ -32,7 +32,9 @@ class KeySubscription(BaseSubscription[KeyValue, tuple[KeyValue, ...], KeyChange
         return await self._catalog.query(options, Keys.tree, self.prefix)
 
     async def _fetch_next(self) -> Reply[tuple[KeyValue, ...]]:
-        return await self._fetch(Following(after=self.index, is_known=lambda _: self.connected))
+        # After an outage, no result counts as known, so that the query is answered at once.
+        options = Following(after=self.index, is_known=lambda _: self.connected)
+        return await self._fetch(options)
 
     def _key_of(self, row: KeyValue) -> str:
         return row.key
@@ -43,5 +45,5 @@ class KeySubscription(BaseSubscription[KeyValue, tuple[KeyValue, ...], KeyChange
 
     def _event_of(self, kind: ChangeKind, row: KeyValue) -> KeyChange:
         if kind is ChangeKind.REMOVED:  # the index of the deletion itself is unknown
-            return KeyChange(self.index, row.key, None)
+            return KeyChange(self.index, row.key, entry=None)
         return KeyChange(row.modify_index, row.key, row)

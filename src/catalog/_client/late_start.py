@@ -32,17 +32,21 @@ class LateStart:
         """Why the last attempt to connect has failed, or `None` if it has not."""
 
     async def connect(self) -> None:
-        """Make the first connection, or keep trying in the background. Raise only a rejection."""
+        """Wait briefly for the first connection, and otherwise keep trying in the background.
+
+        An error is raised only if an agent has rejected the handshake.
+        """
         self._remote.nursery.start_soon(self._keep_connecting)
         with trio.move_on_after(START_SECONDS):
             await self._first_attempt_ended.wait()
         if self._error is not None and _is_rejection(self._error):
             raise self._error
 
-    async def unless_outage(self, write: Callable[[], Awaitable[None]]) -> None:
-        """Make a block's first write now. In an outage, leave it to the block's `Desired`."""
+    async def write_unless_outage(self, write: Callable[[], Awaitable[None]]) -> None:
+        """Make a block's first write now. In an outage, return, so that the block writes later."""
         await self._first_attempt_ended.wait()  # a slow link is not an outage
-        if self._error is None:
+        is_connected = self._error is None
+        if is_connected:
             with suppress(*OUTAGE_ERRORS):
                 await write()
 
@@ -56,13 +60,15 @@ class LateStart:
                 break
             except QuorumError as error:
                 self._error = error
-                if outage.failed(type(error.__cause__).__name__, trio.current_time()):
+                should_log = outage.failed(type(error.__cause__).__name__, trio.current_time())
+                if should_log:
                     text = "this program runs without the registry, and keeps trying: %(error)s"
                     log_event(WARNING, "not_connected", text, error=str(error))
             finally:
                 self._first_attempt_ended.set()
             await trio.sleep(pause)
-        if outage.ended():
+        has_recovered = outage.ended()
+        if has_recovered:
             log_event(WARNING, "connected_late", "this program has reached the registry")
 
 

@@ -1,16 +1,17 @@
 """A program's renewals and first registration, over the connection that `connect` has opened.
 
 A server writes them for the program; see `catalog._agent.relay`. If it answers that it has done
-nothing, the caller sends the ordinary command, for which `quorum` opens a second connection.
+nothing, the caller sends the ordinary command, for which `quorum` opens a second connection. The
+server *folds* renewals: it briefly collects those of many programs, and writes them as one command.
 
-Slowness is never a reason for that. A renewal waits as long as its server answers pings and has a
-leader. Otherwise it moves to another server, and closes the connection to the first.
+A slow answer never causes the ordinary command to be sent. A renewal waits as long as its server
+answers pings and has a leader. Otherwise it moves to another server, and closes the connection to
+the first.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from copy import copy
 from itertools import compress
 from math import inf
@@ -124,26 +125,36 @@ class RelayClient:
     async def begin(
         self, token: str, service: Service, datacenter: str, holder: Holder
     ) -> Receipt | None:
-        """Write a block's first claim. After `None`, `KeptServices.register` must follow."""
+        """Write a block's first claim through the relay, and return the receipt.
+
+        Return `None` if the relay has declined or failed. The caller must then send
+        `KeptServices.register`.
+        """
         call = call_of(Relay.begin, (service, datacenter, holder), {}, token)
-        with suppress(QuorumError):
+        try:
             receipt: Receipt | None = await self._send_once(call, BLOCK_TTL_SECONDS)
-            return receipt
-        return None
+        except QuorumError:
+            return None
+        return receipt
 
     async def report(self, token: str, renewal: Renewal, report: Report, ttl: float) -> bool:
-        """Write a block's new status; return false if nothing was done.
+        """Write a block's new status through the relay. Return false if nothing was written.
 
-        After an error, it may still be applied until the block has written its claim again.
+        If this raises, the status may still be applied until the block has written its claim again.
         """
         arguments = renewal.key, report, renewal.owner, renewal.written_at
         call = call_of(Relay.report, arguments, {}, token)
-        with suppress(ProtocolError):  # a server of 0.11
-            return bool(await self._send_once(call, ttl))
-        return False
+        try:
+            is_written: bool = await self._send_once(call, ttl)
+        except ProtocolError:  # a server of 0.11 has no relay
+            return False
+        return is_written
 
     async def renew(self, token: str, item: Renewable, ttl: float) -> bool:
-        """Renew a claim or a hold in a fold. Return false if it needs the ordinary command."""
+        """Renew a claim or a hold, together with this program's other renewals.
+
+        Return false if the server has not renewed it. The caller must then send its own command.
+        """
         request = self._request_for(token, ttl)
         request.items.append(item)
         await request.ended.wait()
@@ -152,11 +163,13 @@ class RelayClient:
         return item in request.renewed
 
     async def sleep_until_due(self, due_at: float) -> None:
-        """Wait until a periodic renewal is due. In the second half of the wait, join any other.
+        """Wait until a periodic renewal is due, or until it can be sent early with another one.
 
-        So a program's renewals fall into step, whenever their blocks began.
+        In the second half of the wait, any new request ends it. A program's renewals thus become
+        synchronized, even if their blocks began at different times.
         """
-        await trio.sleep_until((trio.current_time() + due_at) / 2)
+        halfway = (trio.current_time() + due_at) / 2
+        await trio.sleep_until(halfway)
         with trio.move_on_at(due_at):
             await self._nearly_due.park()
 
@@ -170,13 +183,13 @@ class RelayClient:
         if request is None or len(request.items) >= RENEWALS_MAX:
             request = _Request(token, ttl)
             self._open_requests[token] = request
-            self._nursery.start_soon(self._perform, request)
+            self._nursery.start_soon(self._gather_and_send, request)
             self._nearly_due.unpark_all()
         request.ttl = min(request.ttl, ttl)
         return request
 
-    async def _perform(self, request: _Request) -> None:
-        """Gather renewals, send them, and wake their callers, even after a cancellation."""
+    async def _gather_and_send(self, request: _Request) -> None:
+        """Wait briefly for more renewals, and send the request. Always wake its callers."""
         try:
             await trio.sleep(GATHER_SECONDS)
             if self._open_requests.get(request.token) is request:
@@ -191,7 +204,7 @@ class RelayClient:
             request.ended.set()
 
     async def _send_request(self, request: _Request) -> set[Renewable]:
-        """Return the items that the server has renewed."""
+        """Send a request, and return the items that the server has renewed."""
         claims = [item for item in request.items if isinstance(item, Renewal)]
         holder_ids = [item for item in request.items if isinstance(item, str)]
         arguments = claims, holder_ids, self._max_delay(request.ttl)
@@ -203,10 +216,12 @@ class RelayClient:
         self.answered_at = trio.current_time()
         self._stay_until = self.answered_at
         self._stay_seconds = STAY_SECONDS_MIN
-        return {*compress(claims, claim_results), *compress(holder_ids, hold_results)}
+        renewed_claims = compress(claims, claim_results)
+        renewed_holds = compress(holder_ids, hold_results)
+        return {*renewed_claims, *renewed_holds}
 
     def _max_delay(self, ttl: float) -> float:
-        """Return how long the server may hold a request back, to fold it with others."""
+        """Return how many seconds the server may delay a request, to batch it with others."""
         idle_seconds = trio.current_time() - self.answered_at
         return min(
             DELAY_TTL_FRACTION * ttl,
@@ -225,7 +240,7 @@ class RelayClient:
             for pause in pauses(BACKOFF_MIN, BACKOFF_MAX, self._random):
                 try:
                     return await self._send_once(call, ttl)
-                except Overloaded:
+                except Overloaded:  # a retry would add to the load
                     raise
                 except Unreachable as error:
                     failure = NoServers(error.reason)
@@ -238,8 +253,7 @@ class RelayClient:
 
     async def _send_once(self, call: AgentCall, ttl: float) -> Any:
         """Send a call to the preferred server. Leave that server if it is silent or leaderless."""
-        silence = min(max(SILENCE_SECONDS_MIN, SILENCE_TTL_FRACTION * ttl), SILENCE_SECONDS_MAX)
-        patience = max(silence, self._stay_until - trio.current_time())
+        patience = self._silence_limit(ttl)
         address = await self._connections.reach(self._preferred_addresses())
         try:
             return await self._connections.send(address, call, patience=patience)
@@ -251,13 +265,24 @@ class RelayClient:
                 self._leave(address)
             raise
 
+    def _silence_limit(self, ttl: float) -> float:
+        """Return for how many seconds a server may be silent before this client leaves it."""
+        limit = max(SILENCE_SECONDS_MIN, SILENCE_TTL_FRACTION * ttl)
+        limit = min(limit, SILENCE_SECONDS_MAX)
+        remaining_stay = self._stay_until - trio.current_time()
+        return max(limit, remaining_stay)
+
     def _preferred_addresses(self) -> list[Address]:
-        """Return the agents in order, except that those that were left recently come last."""
+        """Return the agents in order of preference, with those that this client avoids last."""
         now = trio.current_time()
         self._avoided_until = {
             address: until for address, until in self._avoided_until.items() if until > now
         }
-        return sorted(self._addresses(), key=lambda address: self._avoided_until.get(address, now))
+
+        def usable_at(address: Address) -> float:
+            return self._avoided_until.get(address, now)
+
+        return sorted(self._addresses(), key=usable_at)
 
     def _leave(self, address: Address) -> None:
         """Move this client's calls away from a server."""

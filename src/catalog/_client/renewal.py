@@ -63,7 +63,10 @@ async def release_soon(
     nursery: trio.Nursery,
     wait_seconds: float = RELEASE_SECONDS,
 ) -> None:
-    """Release a lock or a row at the end of its block; if that takes long, in the background."""
+    """Run `release` at the end of a block, even if the block was cancelled.
+
+    If it takes longer than `wait_seconds`, cancel it, and start it again in `nursery`.
+    """
     with trio.move_on_after(wait_seconds, shield=True):
         await release()
         return
@@ -72,7 +75,10 @@ async def release_soon(
 
 
 async def release_hold(servers: Servers, holder_id: str) -> None:
-    """Release a block's hold, even if its token has expired: the holder's secret is enough."""
+    """Release a block's hold. If the token is denied, try again with the anonymous token.
+
+    The token may have expired, and the holder's ID is a secret that authorizes the release.
+    """
     try:
         await servers.do(Holders.release, holder_id)
     except Denied:

@@ -50,16 +50,18 @@ CLOSE_SECONDS: Final = 2.0
 FIRST_ANSWER_SECONDS: Final = 1.0
 """How long a reader waits for its first answer before it gets the saved one."""
 SIGNATURE_BYTES: Final = sha256().digest_size
+NAME_DIGITS: Final = 32
+"""The number of hexadecimal digits in a file's name."""
 
 
 class Codec(Protocol[T]):
     """Converts one kind of answer to and from the values of CBOR. Worker threads call it."""
 
     def encode(self, answer: T, /) -> object:
-        """Return what is saved of an answer."""
+        """Return an answer as a value that CBOR can encode."""
 
     def decode(self, saved: Any, /) -> T:
-        """Return the answer, or raise any error if it does not fit its type."""
+        """Return the answer that was saved. May raise any error if it no longer fits its type."""
 
 
 class InstancesCodec:
@@ -86,7 +88,7 @@ class SavedList(Generic[T]):
     def __init__(
         self, directory: ListDirectory, datacenter: str, query: object, token: str, codec: Codec[T]
     ) -> None:
-        self.may_stand_in: bool = True
+        self.may_use_file: bool = True
         """False once an answer has arrived, or the file was tried."""
         self._directory = directory
         self._codec = codec
@@ -99,11 +101,14 @@ class SavedList(Generic[T]):
         self._load_once = cache(partial(directory.load, self._key, codec))
         self._load_lock = threading.Lock()
 
-    async def stand_in(self, read: Callable[[], Awaitable[None]], reader: str) -> T | None:
-        """Run the first `read`. If it is overdue, cancel it and return the saved answer, if any.
+    async def read_or_load(self, read: Callable[[], Awaitable[None]], reader: str) -> T | None:
+        """Run the first `read`. If it is overdue, cancel it and return the saved answer instead.
 
-        After a cancellation, call this again: the time that has passed counts, and so does a load
-        that has begun.
+        Return `None` if `read` has completed. If no answer is saved, `read` is never cancelled.
+        `reader` names the subscription or watch in the log.
+
+        If this call is cancelled, the next one keeps its deadline, and reuses a load that has
+        begun.
         """
         if self._overdue_at is None:
             self._overdue_at = trio.current_time() + FIRST_ANSWER_SECONDS
@@ -114,7 +119,7 @@ class SavedList(Generic[T]):
             await trio.sleep_until(overdue_at)
             saved = await self.load()
             if saved is None:
-                self.may_stand_in = False
+                self.may_use_file = False
             else:
                 reading.cancel()
 
@@ -123,7 +128,7 @@ class SavedList(Generic[T]):
             await read()
             return None
         # The saved answer has cancelled the read.
-        self.may_stand_in = False
+        self.may_use_file = False
         text = "%(subscription)s: the registry has not answered, so the saved list is used"
         log_event(WARNING, "saved_list_used", text, subscription=reader)
         return saved
@@ -131,17 +136,18 @@ class SavedList(Generic[T]):
     async def load(self) -> T | None:
         """Return the saved answer, or `None` if it is not usable or a new one has arrived."""
 
-        def load_in_turn() -> T | None:
+        def load_with_lock() -> T | None:
             with self._load_lock:  # the thread of a cancelled call may still be loading
                 return self._load_once()
 
-        saved = await trio.to_thread.run_sync(load_in_turn, abandon_on_cancel=True)
+        saved = await trio.to_thread.run_sync(load_with_lock, abandon_on_cancel=True)
         return None if self._has_answer else saved
 
     def save(self, answer: T | None) -> None:
-        """Replace the list with an answer soon, or delete it if `answer` is `None`."""
-        if not self._has_answer or answer != self._answer:
-            self.may_stand_in = False
+        """Schedule an answer to be written to disk. If `answer` is `None`, the file is deleted."""
+        is_new = not self._has_answer or answer != self._answer
+        if is_new:
+            self.may_use_file = False
             self._has_answer = True
             self._answer = answer
             self._directory.save(self._key, answer, self._codec)
@@ -162,27 +168,27 @@ class ListDirectory:
         self._warnings = LogOnce()
 
     def load(self, key: bytes, codec: Codec[T]) -> T | None:
-        """Return a list, unless it is missing, damaged, from another cluster or of another type."""
+        """Return a saved answer, or `None` if it is missing, unusable or from another cluster."""
         try:
             return self._read(key, codec)
         except FileNotFoundError:
             return None
         except (OSError, ValueError) as error:
-            self._warn(error)
+            self._warn_once(error)
             return None
 
     def save(self, key: bytes, answer: T | None, codec: Codec[T]) -> None:
-        """Have `run` replace or delete a list."""
+        """Queue an answer for `run` to write. If `answer` is `None`, the file is deleted."""
         self._pending[key] = answer, codec
         self._has_pending.set()
 
     async def run(self) -> None:
-        """Write the lists until cancelled, and then once more."""
+        """Write the pending lists periodically. When cancelled, write those that remain."""
         pid = os.getpid()
 
         @atexit.register
         def write_at_exit() -> None:
-            """Write for a program that exits without closing the client in its daemon thread."""
+            """Write the pending lists if the program exits without having closed its client."""
             if os.getpid() == pid:  # the child of a `fork` may have inherited a held lock
                 self._write_pending()
 
@@ -198,7 +204,8 @@ class ListDirectory:
                 await trio.to_thread.run_sync(self._write_pending, abandon_on_cancel=True)
 
     def _file_of(self, key: bytes) -> Path:
-        return self._path / f"{sha256(key).hexdigest()[:32]}{SUFFIX}"
+        name = sha256(key).hexdigest()[:NAME_DIGITS]
+        return self._path / f"{name}{SUFFIX}"
 
     def _read(self, key: bytes, codec: Codec[T]) -> T | None:
         """Return a list, or `None` if it is another cluster's. Raise an error if it is unusable."""
@@ -210,7 +217,8 @@ class ListDirectory:
             raise ValueError(f"{file.name} is damaged, and the next answer will replace it")
         cluster_id, saved = load_message(body)
         current_id = self._identity.id  # empty until an agent has answered
-        if current_id and not ClusterIdentity(cluster_id).accepts(current_id):
+        is_other_cluster = bool(current_id) and not ClusterIdentity(cluster_id).accepts(current_id)
+        if is_other_cluster:
             return None
         try:
             return codec.decode(saved)
@@ -229,7 +237,7 @@ class ListDirectory:
                     self._write(key, answer, codec)
                 except Exception as error:  # noqa: BLE001 - a user's hook may raise anything
                     self._pending.setdefault(key, (answer, codec))
-                    self._warn(error)
+                    self._warn_once(error)
         finally:
             self._write_lock.release()
 
@@ -237,7 +245,9 @@ class ListDirectory:
         """Replace a list's file, or delete it if `answer` is `None`."""
         file = self._file_of(key)
         is_new = not file.exists()
-        if not answer:  # also for an empty list: if the disk is full, the old one must still go
+        if not answer:
+            # An empty list is written below. Deleting first removes the old list even if that
+            # write fails on a full disk.
             file.unlink(missing_ok=True)
         if answer is None:
             return
@@ -248,15 +258,16 @@ class ListDirectory:
             self._delete_excess_files()
 
     def _delete_excess_files(self) -> None:
-        """Delete the oldest files. They pile up with each new token, and after crashes."""
-        files = list(self._path.glob(f"{'[0-9a-f]' * 32}{SUFFIX}*"))
+        """Delete the oldest files beyond `FILES_MAX`. New tokens and crashes leave files behind."""
+        name_pattern = "[0-9a-f]" * NAME_DIGITS
+        files = list(self._path.glob(f"{name_pattern}{SUFFIX}*"))  # includes temporary files
         if len(files) > FILES_MAX:
             with suppress(FileNotFoundError):  # another process is doing the same
                 oldest_first = sorted(files, key=lambda file: file.stat().st_mtime_ns)
                 for file in oldest_first[:-FILES_MAX]:
                     file.unlink()
 
-    def _warn(self, error: Exception) -> None:
+    def _warn_once(self, error: Exception) -> None:
         if self._warnings.is_new("cache_failed"):
             text = (
                 "cache_dir %(directory)s: %(error)s. This program continues, but one that starts "

@@ -20,6 +20,7 @@ class SavedWatch(AsyncIterator[T], Generic[T]):
     def __init__(
         self, watch: quorum.Watch[T], saved: SavedList[quorum.lowlevel.SeenResult] | None, name: str
     ) -> None:
+        """`saved` is `None` without a `cache_dir`. `name` names the query in the log."""
         self._watch = watch
         self._saved = saved
         self._name = name
@@ -41,11 +42,11 @@ class SavedWatch(AsyncIterator[T], Generic[T]):
         if self._saved is None:
             return await anext(self._watch)
         read = partial(self._read, self._saved)
-        if self._saved.may_stand_in:
-            seen = await self._saved.stand_in(read, f"watch of {self._name}")
-            if seen is not None:
+        if self._saved.may_use_file:
+            from_disk = await self._saved.read_or_load(read, f"watch of {self._name}")
+            if from_disk is not None:
                 self._from_disk = True
-                result: T = seen.result
+                result: T = from_disk.result
                 return result
         elif not self._unread:
             await read()
@@ -58,7 +59,7 @@ class SavedWatch(AsyncIterator[T], Generic[T]):
             result = await anext(self._watch)
         except Unavailable:  # the client is closed
             raise
-        except Exception:  # a denial or an error of the query is an answer too
+        except Exception:  # the servers have answered with an error, so the saved result is invalid
             saved.save(None)
             raise
         saved.save(quorum.lowlevel.SeenResult(result))  # a copy, as the caller may modify it
@@ -69,7 +70,8 @@ class ResultCodec:
     """The `Codec` of one query's results."""
 
     def __init__(self, query: Callable[..., object]) -> None:
-        self._form = quorum.Form(get_type_hints(query).get("return", Any))
+        result_type = get_type_hints(query).get("return", Any)
+        self._form = quorum.Form(result_type)
 
     def encode(self, seen: quorum.lowlevel.SeenResult, /) -> bytes:
         """See `Codec.encode`."""
@@ -81,14 +83,17 @@ class ResultCodec:
 
 
 def identify_call(query: Callable[..., object], args: Any, kwargs: Any) -> tuple[object, ...]:
-    """Return what identifies a call in any process, however its arguments are passed."""
+    """Return a key for a call of `query`: its name, and each argument in encoded form.
+
+    The key is the same in every process, and for positional, keyword and default arguments.
+    """
     hints = get_type_hints(query)
-    call = signature(query).bind(None, *args, **kwargs)
+    call = signature(query).bind(None, *args, **kwargs)  # `None` takes the place of `self`
     call.apply_defaults()
     _self, *arguments = call.arguments.items()
-    encoded = [
-        (name, quorum.Form(hints.get(name, Any)).dumps(value))
-        for name, value in arguments
-        if value is not quorum.NOW
-    ]
+    encoded = []
+    for name, value in arguments:
+        if value is not quorum.NOW:  # the servers fill in that argument
+            form = quorum.Form(hints.get(name, Any))
+            encoded.append((name, form.dumps(value)))
     return query.__qualname__, *encoded

@@ -32,10 +32,10 @@ class BlockClaim(Protocol):
     """True once the registry has said that it was deregistered. Only `define` undoes that."""
 
     async def define(self, definition: DesiredService) -> int:
-        """Make the claim the newest, even after a deregistration, and return the index."""
+        """Write a new definition, which also undoes a deregistration. Return the log index."""
 
     async def repeat(self, definition: DesiredService) -> None:
-        """Restore the claim if the registry lacks it. It keeps its rank."""
+        """Write the claim again if the registry has lost it, without making it the newest claim."""
 
     async def watch(self, desired: Desired[DesiredService]) -> None:
         """Until cancelled, tell `desired` whenever the claim must be repeated."""
@@ -82,24 +82,27 @@ class ServiceBlock:
 
     @property
     def was_written(self) -> bool:
-        """False while a block that was entered during an outage awaits its first write."""
+        """True once the claim has been written. A block can be entered earlier in an outage."""
         return self.claim is not None and self.claim.was_written
 
     def use(self, claim: BlockClaim) -> None:
-        """Write and watch this claim from now on."""
+        """Give the block a new claim, and make `_watch_claim` switch to it."""
         self.claim = claim
         self._watch_scope.cancel()
 
     @asynccontextmanager
     async def open(self, late_start: LateStart | None) -> AsyncIterator[Listing]:
-        """Keep the service registered in the block. `late_start` lets it begin in an outage."""
+        """Keep the service registered during the block.
+
+        With `late_start`, the block is entered even if an outage prevents the first write.
+        """
         write = partial(self._desired.settle, retry_on=())
         try:
             async with background_task(self._nursery, self._watch_claim):
                 if late_start is None:
                     await write()
                 else:
-                    await late_start.unless_outage(write)
+                    await late_start.write_unless_outage(write)
                 async with background_task(self._nursery, self._desired.run):
                     yield new_listing(self._index, self._is_connected)
         finally:
@@ -107,7 +110,10 @@ class ServiceBlock:
                 await self.claim.release()
 
     async def define(self, catalog: BaseCatalog, service: Service) -> int:
-        """Change the definition, and return the index. After an outage, it is written later."""
+        """Write a new definition, and return the log index.
+
+        In an outage this raises, but the block still writes the definition as soon as it can.
+        """
         rank = max(new_rank(), self._desired.value.rank + 1)  # the clock may have been set back
         await self._desired.update(DesiredService(catalog, service, rank))
         return self._index
@@ -124,10 +130,13 @@ class ServiceBlock:
         else:
             await self.claim.repeat(definition)
             if self.claim.is_revoked:
-                self._desired.omit_recovery()
+                self._desired.skip_recovery_log()
 
     async def _watch_claim(self) -> None:
-        """Run the `watch` of the current claim. An agent needs it even during the first write."""
+        """Run `watch` on the current claim, and start again whenever `use` replaces the claim.
+
+        This starts before the first write, so that an agent notices if the process dies during it.
+        """
         while True:
             with trio.CancelScope() as self._watch_scope:
                 if self.claim is not None:
