@@ -74,7 +74,7 @@ class AntiEntropy:
     async def write(self, key: str) -> int:
         """Write a registration's current state to the catalog, and return the log index.
 
-        After an error it is written later, unless the caller undoes its change.
+        If this raises, the background task retries the write, unless the caller undoes its change.
         """
         try:
             await self._writes.commit()
@@ -91,9 +91,8 @@ class AntiEntropy:
 
     def full_sync_soon(self) -> None:
         """Start a full sync after a short random delay, so that agents do not sync in lockstep."""
-        self._full_sync_at = min(
-            self._full_sync_at, trio.current_time() + self._interval.after_server()
-        )
+        soon = trio.current_time() + self._interval.after_server()
+        self._full_sync_at = min(self._full_sync_at, soon)
         self._wakeup.set()
 
     async def run(self) -> None:
@@ -134,11 +133,12 @@ class AntiEntropy:
         if self._compares_outputs:
             self._output_sync_at = now + self._interval.next_outputs()
         self._full_sync_at = now + self._interval.next_full()
-        if now < self._startup_ends_at:  # then remove the services that have not returned
+        if now < self._startup_ends_at:
+            # Sync again when startup ends, to remove the services that were not registered again.
             self._full_sync_at = min(self._full_sync_at, self._startup_ends_at)
 
     def _raise_if_overloaded(self) -> None:
-        """Treat a shed write like an outage, so that the next attempt backs off."""
+        """Raise `Overloaded` if the servers shed any write, so that the next attempt backs off."""
         for error in self._errors.values():
             if isinstance(error, Overloaded):
                 raise copy(error)
@@ -146,16 +146,19 @@ class AntiEntropy:
     async def _sync(self) -> None:
         """Write the registrations that have changed, or all that differ if a full sync is due."""
         local = self._local
-        changed, local.changed = local.changed, {}
+        changed = local.changed
+        local.changed = {}
         try:
             if self._is_full_sync_due:
-                await self._write_all(await self._compare(changed))
+                differing = await self._compare(changed)
+                await self._write_all(differing)
                 self._is_full_sync_due = False
             else:
                 await self._write_all(changed)
         except BaseException:
             local.changed = changed | local.changed
-            self._is_full_sync_due = True  # a write that is in doubt may yet overtake a later one
+            # The failed write may still be applied after a later one. A full sync repairs that.
+            self._is_full_sync_due = True
             raise
 
     async def _compare(self, changed: Container[str]) -> list[str]:
@@ -163,13 +166,15 @@ class AntiEntropy:
         local = self._local
         stored = await self._read_catalog()
         differing = difference(local, stored, outputs=self._compares_outputs)
-        for key in (local.registrations.keys() | self._errors.keys()).difference(differing):
+        known_keys = local.registrations.keys() | self._errors.keys()
+        for key in known_keys.difference(differing):
             if key not in local.changed:
                 self._mark_in_sync(key)
-        # The agent's token may not see all that it has written with other tokens.
+        # A removed service may be in the catalog although the agent's token may not read it.
         hidden = sorted(self._catalog_keys - local.registrations.keys() - stored.keys())
         self._catalog_keys |= stored.keys()
-        return [key for key in (*differing, *hidden) if key in changed or not self._is_awaited(key)]
+        candidates = differing + hidden
+        return [key for key in candidates if key in changed or not self._is_awaited(key)]
 
     async def _read_catalog(self) -> dict[str, Stored]:
         """Return this node's registrations as the catalog has them."""
@@ -191,9 +196,7 @@ class AntiEntropy:
 
     async def _write_all(self, keys: Iterable[str]) -> None:
         """Write registrations concurrently, so that they share log entries."""
-        keys_to_write = [
-            key for key in keys if key in self._catalog_keys or self._local.in_raft(key)
-        ]
+        keys_to_write = [key for key in keys if self._concerns_catalog(key)]
         self._catalog_keys.update(keys_to_write)
         failures: list[QuorumError] = []
 
@@ -212,6 +215,10 @@ class AntiEntropy:
         if failures:
             raise failures[0]
 
+    def _concerns_catalog(self, key: str) -> bool:
+        """Return whether the catalog may have a registration, or should have it."""
+        return key in self._catalog_keys or self._local.in_raft(key) is not None
+
     async def _write_one(self, key: str) -> None:
         """Write one registration. A refusal is stored in `_errors` instead of being raised."""
         self._indexes.pop(key, None)  # the answer may be lost although the write succeeds
@@ -221,13 +228,15 @@ class AntiEntropy:
             is_first_refusal = not isinstance(self._errors.get(key), REFUSALS)
             if is_first_refusal:
                 text = "the catalog does not have %(key)r: %(error)s"
-                log_event(WARNING, "sync_refused", text, key=key or "the node", error=str(error))
+                subject = "the node" if key == NODE else key
+                log_event(WARNING, "sync_refused", text, key=subject, error=str(error))
             self._errors[key] = error
             return
         self._indexes[key] = index
         self.index = max(self.index, index)
         self._errors.pop(key, None)
-        if key not in self._local.changed:  # else it was replaced during the write
+        has_changed_again = key in self._local.changed
+        if not has_changed_again:
             self._mark_in_sync(key)
 
     def _mark_in_sync(self, key: str) -> None:

@@ -80,9 +80,10 @@ class CheckRunner:
     def _update_task(self, check_id: str, nursery: trio.Nursery) -> None:
         """Start, restart or stop a check's task, so that it runs the current definition."""
         check = self._registrar.local.definition(check_id)
-        if (task := self._tasks.get(check_id)) is not None:
+        task = self._tasks.get(check_id)
+        if task is not None:
             if task.check == check:
-                return  # the service was registered again
+                return  # the service was registered again with the same check
             task.scope.cancel()
             del self._tasks[check_id]
         if isinstance(check, ActiveCheck):
@@ -91,14 +92,15 @@ class CheckRunner:
             nursery.start_soon(self._run_check, check_id, check, scope)
 
     async def _run_check(self, check_id: str, check: ActiveCheck, scope: trio.CancelScope) -> None:
-        with scope, suppress(NotRegistered):  # it may be removed during a probe
+        with scope, suppress(NotRegistered):  # the check may be deregistered during a probe
             if isinstance(check, AliasCheck):
                 await self._watch_alias(check_id, check)
             else:
                 await self._probe_periodically(check_id, check)
 
     async def _probe_periodically(self, check_id: str, check: Probe) -> None:
-        due_at = trio.current_time() + self._random.random() * check.interval
+        first_delay = self._random.random() * check.interval
+        due_at = trio.current_time() + first_delay
         while True:
             await trio.sleep_until(due_at)
             status, output = await self.probe(check)
@@ -106,15 +108,17 @@ class CheckRunner:
             due_at = max(due_at + check.interval, trio.current_time())
 
     async def probe(self, check: Probe) -> Result:
-        """Run one probe, and return its result."""
+        """Run one probe, and return its result. A timeout or an exception counts as critical."""
         if isinstance(check, ScriptCheck) and not self._allows_scripts:
             await trio.lowlevel.checkpoint()
             return Status.CRITICAL, "this agent runs no scripts: see `enable_script_checks`"
+        # This result stands if the timeout cancels the probe.
         result = Status.CRITICAL, f"no answer within {check.timeout:g} s"
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_cancel_after, check.timeout, nursery.cancel_scope)
             try:
-                result = await PROBES[type(check)](check, self._clients)
+                run_probe = PROBES[type(check)]
+                result = await run_probe(check, self._clients)
             except Exception as error:  # noqa: BLE001 - no response of a service may stop the agent
                 result = Status.CRITICAL, f"the probe failed: {error!r}"
             nursery.cancel_scope.cancel()
@@ -138,9 +142,10 @@ class CheckRunner:
 
 
 async def _cancel_after(seconds: float, scope: trio.CancelScope) -> None:
-    """Cancel a probe after a timeout. A stall of this agent uses up only one step of it.
+    """Cancel a probe's scope after a timeout.
 
-    A service must not become critical because the agent was busy, as it is while it imports httpx.
+    The timeout consists of several short sleeps, so a stall of this agent uses up only one of them.
+    A service must not become critical because the agent was busy, for example importing httpx.
     """
     for _ in range(TIMEOUT_STEPS):
         await trio.sleep(seconds / TIMEOUT_STEPS)
@@ -148,7 +153,11 @@ async def _cancel_after(seconds: float, scope: trio.CancelScope) -> None:
 
 
 def alias_result(check: AliasCheck, view: NodeView | None, check_id: str) -> Result:
-    """Return the result of an alias check, given its target's node."""
+    """Return the worst status among the checks of an alias check's target.
+
+    The target is the node in `view`, or a service on that node if the check names one. The alias
+    check itself (`check_id`) does not count, or else it could never recover.
+    """
     target = f"service {check.service_id!r}" if check.service_id else "the node"
     if view is None:
         return Status.CRITICAL, f"{target}: its node is not in the catalog"

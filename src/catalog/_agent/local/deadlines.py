@@ -32,10 +32,11 @@ class Deadlines:
 
     @property
     def next(self) -> float:
-        """The soonest deadline; `inf` if there is none."""
+        """The soonest deadline; `inf` if there is none. Outdated heap entries are discarded."""
         while self._heap:
             scheduled_at, key = self._heap[0]
-            if self._scheduled_at.get(key) == scheduled_at:
+            is_obsolete = self._scheduled_at.get(key) != scheduled_at
+            if not is_obsolete:
                 if self._deadline_of(key) <= scheduled_at:
                     return scheduled_at
                 del self._scheduled_at[key]  # the deadline was postponed or removed

@@ -36,7 +36,8 @@ def catalog_state_of(view: NodeView | None, role: Role) -> dict[str, Stored]:
         return {}
     stored = {NODE: Stored(None, view.checks)}
     for instance in view.instances:
-        if instance.service.id != SERVERS or role is not Role.SERVER:
+        is_managed_by_leader = instance.service.id == SERVERS and role is Role.SERVER
+        if not is_managed_by_leader:
             stored[instance.service.id] = Stored(instance.service, instance.checks)
     return stored
 
@@ -62,14 +63,18 @@ def difference(
 
 
 def _differs(ours: Registration | None, theirs: Stored | None, *, outputs: bool) -> bool:
-    """Compare a local registration with the catalog's, optionally with the check outputs."""
+    """Return whether a local registration differs from the catalog's. `None` means it is absent."""
+    if ours is None and theirs is None:
+        return False
     if ours is None or theirs is None:
-        return ours is not None or theirs is not None
+        return True
     if _expected_service(ours, theirs) != theirs.service:
         return True
     our_states = ours.states
     their_states = {state.id: state for state in theirs.checks}
-    return our_states.keys() != their_states.keys() or any(
+    if our_states.keys() != their_states.keys():
+        return True
+    return any(
         _check_differs(state, their_states[check_id], outputs=outputs)
         for check_id, state in our_states.items()
     )
@@ -87,7 +92,10 @@ def _expected_service(ours: Registration, theirs: Stored) -> Service | None:
 
 
 def _check_differs(ours: CheckState, theirs: CheckState, *, outputs: bool) -> bool:
-    """Compare two states of a check. Without `outputs`, only a check's first output counts."""
+    """Return whether two states of a check differ.
+
+    If `outputs` is false, a different output counts only while the catalog has no output at all.
+    """
     if not outputs and theirs.output:
         ours = evolve_unchecked(ours, output=theirs.output)
     return ours != theirs

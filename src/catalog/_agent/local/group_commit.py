@@ -72,6 +72,7 @@ class GroupCommit:
         return not is_group_complete and trio.current_time() < self._pause_until
 
     async def _write_for_group(self) -> None:
+        """Perform one write for the callers that have arrived, record its outcome and wake them."""
         group_size = self._arrived_callers
         self._arrived_callers = 0
         self._is_writing = True
@@ -87,5 +88,6 @@ class GroupCommit:
             now = trio.current_time()
             self._is_writing = False
             self._expected_callers = group_size + self._arrived_callers
-            self._pause_until = now + min(now - started_at, PAUSE_SECONDS_MAX)
+            write_seconds = now - started_at
+            self._pause_until = now + min(write_seconds, PAUSE_SECONDS_MAX)
             self._waiters.unpark_all()

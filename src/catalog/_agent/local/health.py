@@ -45,7 +45,10 @@ class CheckRun:
 
     @classmethod
     def begin(cls, id: str, check: Check, *, now: float, service: str = "") -> CheckRun:
-        """Return a check without results; a TTL check has its full TTL until the first report."""
+        """Return a check that has no result yet. A TTL check's TTL starts at `now`.
+
+        `service` is the name of the check's service, or empty for a node check.
+        """
         return cls(check, CheckState.begin(id, check, service), now)
 
     def redefine(self, check: Check, *, service: str = "") -> None:
@@ -89,7 +92,7 @@ class CheckRun:
         return is_failing and is_reminder_due and self.state.output != self._logged_output
 
     def expire(self, *, now: float) -> bool:
-        """Make a TTL check critical if its TTL has expired; return whether it did."""
+        """Make a TTL check critical if its TTL has expired. Return True if the status changed."""
         if now < self.expires_at:
             return False
         text = "TTL expired"
@@ -123,12 +126,14 @@ class CheckRun:
         if not isinstance(check, Probe):
             return status
         if status is not Status.CRITICAL:
-            return status if self._successes >= check.success_before_passing else None
+            has_recovered = self._successes >= check.success_before_passing
+            return status if has_recovered else None
         if self._failures >= check.failures_before_critical:
-            return status
-        threshold = check.failures_before_warning
-        is_warning = threshold is not None and self._failures >= threshold
-        return Status.WARNING if is_warning else None
+            return Status.CRITICAL
+        warning_threshold = check.failures_before_warning
+        if warning_threshold is not None and self._failures >= warning_threshold:
+            return Status.WARNING
+        return None
 
     def _set_status(self, status: Status, output: str, *, now: float) -> bool:
         """Store a status and an output; return whether the catalog must learn of them at once."""

@@ -45,11 +45,12 @@ class Owners:
         on_change: Callable[[str], None],
         on_new_deadline: Callable[[], None],
     ) -> None:
-        """`on_change` is called with the ID of a service that has changed without a call."""
         self._local = local
         self._writer = writer
         self._on_change = on_change
+        """Called with the ID of each service whose record this class changes."""
         self._on_new_deadline = on_new_deadline
+        """Called when `deadline` may have become earlier."""
         self._started_at = trio.current_time()
 
         self._hold_counts: Counter[BlockKey] = Counter()
@@ -65,11 +66,11 @@ class Owners:
 
     @property
     def deadline(self) -> float:
-        """The time at which `expire` is due."""
+        """The time at which `expire` is due; `inf` while no block is disconnected."""
         return next(iter(self._deadlines.values()), inf)
 
     async def hold(self, service_id: str, owner: str) -> None:
-        """Count a block as alive until this is cancelled."""
+        """Count a block as alive until this call is cancelled. Then it must reconnect in time."""
         block = BlockKey(service_id, owner)
         self._hold_counts[block] += 1
         self._deadlines.pop(block, None)
@@ -95,17 +96,20 @@ class Owners:
         caller = BlockKey(service_id, owner)
         self._awaited.discard(caller)
         self._deadlines.pop(caller, None)
-        blocks = [
-            BlockKey(service_id, claim.owner) for claim in self._local.record(service_id).blocks
-        ]
+        claims = self._local.record(service_id).blocks
+        blocks = [BlockKey(service_id, claim.owner) for claim in claims]
         self._declare_dead([block for block in blocks if block in self._deadlines])
 
     def note_life(self, service_id: str) -> None:
-        """Revive a service that was displaced. It is running, so it must be sharing its port."""
+        """Note that a service is running, and revive it if another one had taken its address.
+
+        Both services are then running, so they must be sharing the port.
+        """
         record = self._local.record(service_id)
         is_displaced = bool(record.down_reason) and record.down_reason != PROCESS_ENDED
         if is_displaced:
-            self._update(service_id, record.revive([claim.owner for claim in record.claims]))
+            owners = [claim.owner for claim in record.claims]
+            self._update(service_id, record.revive(owners))
 
     async def release(self, service_id: str, owner: str) -> None:
         """End a block's claim.
@@ -113,25 +117,28 @@ class Owners:
         The last release removes the service. So after the agent's restart, the service's other
         blocks first get some time to reconnect.
         """
-        is_awaited = bool(self._awaited_blocks(service_id))
+        has_awaited_blocks = bool(self._awaited_blocks(service_id))
         self.note_call(service_id, owner)
-        if is_awaited:
-            with trio.CancelScope(shield=True):  # the caller may not wait
+        if has_awaited_blocks:
+            with trio.CancelScope(shield=True):  # finish the release even if the caller gives up
                 await trio.sleep_until(self._started_at + RECONNECT_SECONDS)
             if self._local.record(service_id).claim_of(owner):
                 self._declare_dead(self._awaited_blocks(service_id))
-        self._update(service_id, self._local.record(service_id).release(owner))
+        record = self._local.record(service_id)
+        self._update(service_id, record.release(owner))
 
     def displace_others(self, claim: Claim, token: str) -> list[str]:
-        """Take a claim's address from other services, and return their IDs.
+        """Mark the other services at a claim's address and port as down, and return their IDs.
 
-        A token displaces only what it has registered, because it may have no other permission.
+        Only services that were registered with the same token are affected, because the token may
+        have no permission for any others.
         """
         displaced = []
         for service_id in self._local.sharing_address(claim.service):
             other = self._local.registrations[service_id]
             record = other.record.displace(claim)
-            if record is not other.record and other.source.has_token(token):
+            is_displaced = record is not other.record
+            if is_displaced and other.source.has_token(token):
                 self._update(service_id, record)
                 displaced.append(service_id)
         return displaced
@@ -139,10 +146,11 @@ class Owners:
     def expire(self, now: float) -> None:
         """Count the blocks as dead that have not reconnected in time."""
         while self.deadline <= now:
-            self._declare_dead([next(iter(self._deadlines))])
+            earliest = next(iter(self._deadlines))
+            self._declare_dead([earliest])
 
     async def forget_missing(self) -> None:
-        """Count the blocks as dead that have not returned after the agent's restart."""
+        """Wait for the blocks from before the agent's restart, then count the missing as dead."""
         await trio.sleep_until(self._started_at + REREGISTER_SECONDS)
         self._declare_dead([block for block in self._awaited if block not in self._hold_counts])
         self._awaited.clear()
@@ -162,12 +170,15 @@ class Owners:
         former = self._local.record(service_id)
         if record == former:
             return
-        if record.down_reason and record.down_reason != former.down_reason:
+        has_new_down_reason = record.down_reason and record.down_reason != former.down_reason
+        if has_new_down_reason:
             text = "%(service)s is critical: %(reason)s"
             log_event(WARNING, "owner_lost", text, service=service_id, reason=record.down_reason)
         registration = self._local.registrations.get(service_id)
-        if registration and record.claims and record.claims[-1].owner != registration.owner:
-            # An older claim takes over, whose token may have expired.
-            self._writer.remember_token(service_id, registration.token)
+        if registration and record.claims:
+            next_owner = record.claims[-1].owner
+            if next_owner != registration.owner:
+                # An older claim takes over. Its token may have expired, so keep the current one.
+                self._writer.remember_token(service_id, registration.token)
         self._local.update(service_id, record, now=trio.current_time())
         self._on_change(service_id)

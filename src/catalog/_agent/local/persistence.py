@@ -92,16 +92,22 @@ class SavedInstance:
         return cls(evolve(record, claims=claims), saved_sources)
 
     def defined_by(self, claim: Claim, source: ClaimSource) -> SavedInstance:
-        """Return this instance if its newest claim matches, or else one with only that claim."""
+        """Return an instance that `claim` defines.
+
+        That is this instance if its newest claim has the same definition, owner and token.
+        Otherwise this instance is out of date, and the result has no claim but `claim`.
+        """
         is_match = (
             self.record.service == claim.service
             and self.record.claims[-1].owner == claim.owner
             and self.sources[claim.owner].token == source.token
         )
-        return self if is_match else SavedInstance(InstanceRecord((claim,)), {claim.owner: source})
+        if is_match:
+            return self
+        return SavedInstance(InstanceRecord(claims=(claim,)), {claim.owner: source})
 
     def without_claims(self) -> SavedInstance:
-        """Return the part of this instance that outlasts its claims."""
+        """Return an instance with only this one's overrides and revoked owners."""
         record = self.record
         return SavedInstance(InstanceRecord(overrides=record.overrides, revoked=record.revoked))
 
@@ -170,9 +176,10 @@ class SavedRegistrations:
         accepted = set(self.accepted)
         definitions = {}
         for service in self.services:
-            claim = unranked_claim(service, self.owners.get(service.id, PLAIN))
-            source = ClaimSource(self.tokens.get(service.id, ""), accepted=service.id in accepted)
-            definitions[service.id] = claim, source
+            owner = self.owners.get(service.id, PLAIN)
+            token = self.tokens.get(service.id, "")
+            source = ClaimSource(token, accepted=service.id in accepted)
+            definitions[service.id] = unranked_claim(service, owner), source
         return definitions
 
 
@@ -186,10 +193,14 @@ class SavedClaims:
 def unranked_claim(service: Service, owner: str) -> Claim:
     """Return a claim for an owner that has given no rank.
 
-    A block's owner ID begins with its start time, which then serves as the rank.
+    A block's owner ID begins with its start time, which then serves as the rank. Any other owner
+    gets the lowest rank.
     """
     start_time, _, _ = owner.partition("-")
-    rank = int(start_time[:RANK_DIGITS].ljust(RANK_DIGITS, "0")) if start_time.isdecimal() else 0
+    rank = 0
+    if start_time.isdecimal():
+        digits = start_time[:RANK_DIGITS].ljust(RANK_DIGITS, "0")
+        rank = int(digits)
     return Claim(service, owner, rank, process_of(owner))
 
 
@@ -204,7 +215,11 @@ class CheckResult:
     """Seconds until the TTL ends; `inf` if none is running."""
 
     def is_valid(self, *, since_saved: float, since_confirmed: float) -> bool:
-        """Return whether the result still counts. Both arguments are in seconds."""
+        """Return whether the result may still be used after a restart.
+
+        The arguments are the seconds since the file was written, and since the agent last confirmed
+        that its results were unchanged.
+        """
         has_ttl = self.remaining < inf
         if has_ttl:  # it may have been renewed up to `SAVE_SECONDS` after it was saved
             return since_saved - SAVE_SECONDS < self.remaining
@@ -247,29 +262,34 @@ class RegistrationFiles:
         self.saved = saved
 
     def save_instances(self, instances: Mapping[str, SavedInstance]) -> None:
-        """Replace the records that complete the registrations; raise `OSError` if that fails."""
+        """Replace the file `claims` if its content has changed. Raise `OSError` if that fails."""
         claims = SavedClaims(instances)
         if claims != self._saved_claims:
             _replace_without_sync(self._claims_path, claims)
             self._saved_claims = claims
 
     def load_instances(self) -> Mapping[str, SavedInstance]:
-        """Return the saved records; none if the file is missing or corrupt."""
+        """Return the records in the file `claims`; none if it is missing or corrupt."""
         try:
-            return _verify_and_decode(self._claims_path.read_bytes(), SavedClaims).instances
+            data = self._claims_path.read_bytes()
+            return _verify_and_decode(data, SavedClaims).instances
         except (OSError, ProtocolError):
             return {}
 
     def save_results(self, results: Mapping[str, CheckResult]) -> None:
         """Replace the results of checks, without a sync. A failure is only logged."""
+        content = SavedResults(saved=time(), checks=tuple(results.items()))
         try:
-            _replace_without_sync(self._results_path, SavedResults(time(), tuple(results.items())))
+            _replace_without_sync(self._results_path, content)
         except OSError as error:
             text = "the results of checks cannot be saved: %(error)s"
             log_event(WARNING, "checks_not_saved", text, error=str(error))
 
     def confirm_results(self) -> None:
-        """Note that the saved results still hold. If that fails, they only expire sooner."""
+        """Update the file's modification time, to record that the saved results are still current.
+
+        A failure is harmless: the results only expire sooner.
+        """
         with suppress(OSError):
             os.utime(self._results_path)
 
@@ -309,7 +329,9 @@ def open_registration_files(config: AgentConfig) -> RegistrationFiles | None:
         check_header(data, MAGIC, file=path, error=StartError)
         return _verify_and_decode(data, SavedRegistrations)
 
-    saved = read_saved(path, parse, remedy) or SavedRegistrations(config.name)
+    saved = read_saved(path, parse, remedy)
+    if saved is None:
+        saved = SavedRegistrations(config.name)
     if saved.node != config.name:
         raise StartError(
             f"{path} belongs to agent {saved.node!r}, not to {config.name!r}: give each "
@@ -322,16 +344,18 @@ def _replace_without_sync(path: Path, content: object) -> None:
     """Replace a file atomically. The new content may not survive a power failure."""
     path.parent.mkdir(parents=True, exist_ok=True)
     temporary = path.with_suffix(".new")
-    temporary.touch(0o600)
+    temporary.touch(mode=0o600)
     temporary.write_bytes(_add_checksum(_encode(content)))
     temporary.replace(path)
 
 
 def _add_checksum(body: bytes) -> bytes:
+    """Return the content of a file: the header, the checksum of `body`, and `body`."""
     return MAGIC + blake2b(body, digest_size=DIGEST_BYTES).digest() + body
 
 
 def _verify_and_decode(data: bytes, kind: type[T]) -> T:
+    """Return the value in a file's content. Raise `ProtocolError` if it is corrupt."""
     body = data[len(MAGIC) + DIGEST_BYTES :]
     if data != _add_checksum(body):
         raise ProtocolError("the checksum is wrong")
@@ -343,7 +367,8 @@ def _verify_and_decode(data: bytes, kind: type[T]) -> T:
 
 
 def _encode(value: object) -> bytes:
-    return cbor2.dumps(_serializer_for(type(value)).plain(value))
+    serializer = _serializer_for(type(value))
+    return cbor2.dumps(serializer.plain(value))
 
 
 _serializer_for: Callable[[type], quorum.Form] = cache(quorum.Form)

@@ -13,6 +13,7 @@ import os
 import subprocess
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
+from http import HTTPStatus
 from http.cookiejar import DefaultCookiePolicy
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
@@ -50,6 +51,16 @@ SERVING: Final = 1
 """The status `SERVING` of gRPC's health protocol."""
 GRPC_NAME_BYTES_MAX: Final = 127
 """A gRPC service name is truncated to this size, so that its length is a varint of one byte."""
+GRPC_UNCOMPRESSED: Final = b"\x00"
+"""The first byte of a gRPC frame whose message is not compressed."""
+GRPC_LENGTH_BYTES: Final = 4
+"""The size of the message length, which follows that byte."""
+GRPC_SERVICE_TAG: Final = b"\x0a"
+"""The Protobuf tag of `HealthCheckRequest.service`: field 1, length-delimited."""
+GRPC_STATUS_TAG: Final = b"\x08"
+"""The Protobuf tag of `HealthCheckResponse.status`: field 1, a varint."""
+CLOSE_SECONDS: Final = 1.0
+"""The longest wait for the HTTP clients to close."""
 SCRIPT_STATUSES: Final = {0: Status.PASSING, 1: Status.WARNING}
 """The status of a script check by exit status. Any other is critical."""
 
@@ -67,7 +78,8 @@ class Clients:
         """Return a client; raise `ImportError` if httpx or its HTTP/2 part is not installed."""
         import httpx  # noqa: PLC0415 - an extra
 
-        if (verify, http2) not in self._clients:
+        settings = verify, http2
+        if settings not in self._clients:
             client = httpx.AsyncClient(
                 trust_env=False,  # the environment's proxies are not for local services
                 max_redirects=REDIRECTS_MAX,
@@ -78,9 +90,10 @@ class Clients:
                 http2=http2,
                 event_hooks={"request": [_drop_custom_headers]},
             )
-            client.cookies.jar.set_policy(DefaultCookiePolicy(allowed_domains=()))
-            self._clients[verify, http2] = client
-        return self._clients[verify, http2]
+            reject_all_cookies = DefaultCookiePolicy(allowed_domains=())
+            client.cookies.jar.set_policy(reject_all_cookies)
+            self._clients[settings] = client
+        return self._clients[settings]
 
     @asynccontextmanager
     async def closing(self) -> AsyncIterator[None]:
@@ -88,14 +101,15 @@ class Clients:
         try:
             yield
         finally:
-            with trio.move_on_after(1.0, shield=True):
+            with trio.move_on_after(CLOSE_SECONDS, shield=True):
                 for client in self._clients.values():
                     await client.aclose()
 
 
 async def _drop_custom_headers(request: httpx.Request) -> None:
     """Remove a check's headers after a redirect to another host or port, or from HTTPS to HTTP."""
-    if (check := request.extensions.get("check")) is None:
+    check = request.extensions.get("check")
+    if check is None:
         return
     target = request.url
     original = request.url.join(check.url)
@@ -138,7 +152,7 @@ async def http(check: HttpCheck, clients: Clients) -> Result:
 
 
 async def _read_body_prefix(response: Any) -> bytes:
-    """Return the beginning of a response, as much as the output of a check may have."""
+    """Return the first `OUTPUT_CHARS_MAX` bytes of a response's body."""
     data = bytearray()
     with trio.CancelScope() as scope:
         async for chunk in response.aiter_bytes():
@@ -171,33 +185,41 @@ async def grpc(check: GrpcCheck, clients: Clients) -> Result:
             body = await _read_body_prefix(response)
     except (httpx.HTTPError, httpx.InvalidURL, ValueError) as error:
         return Status.CRITICAL, f"{target}: {_describe_error(error)}"
-    state = _decode_grpc_state(body) if response.status_code == 200 else None
+    state = _decode_grpc_state(body) if response.status_code == HTTPStatus.OK else None
     if state is None:
-        reason = response.headers.get("grpc-message") or response.headers.get("grpc-status")
-        return Status.CRITICAL, f"{target}: no state; {reason or f'HTTP {response.status_code}'}"
+        reason = (
+            response.headers.get("grpc-message")
+            or response.headers.get("grpc-status")
+            or f"HTTP {response.status_code}"
+        )
+        return Status.CRITICAL, f"{target}: no state; {reason}"
     status = Status.PASSING if state == SERVING else Status.CRITICAL
     return status, f"{target}: state {state}"
 
 
 def _encode_grpc_request(service: str) -> bytes:
-    """Return a `HealthCheckRequest` in a gRPC frame. Its field 1 is the name of the service."""
+    """Return a `HealthCheckRequest` in a gRPC frame. An empty name asks about the whole server."""
     name = service.encode()[:GRPC_NAME_BYTES_MAX]
-    message = b"\x0a" + bytes([len(name)]) + name if name else b""
-    return b"\0" + len(message).to_bytes(4, "big") + message
+    message = b""  # Protobuf omits a field whose string is empty
+    if name:
+        message = GRPC_SERVICE_TAG + bytes([len(name)]) + name
+    length = len(message).to_bytes(GRPC_LENGTH_BYTES, "big")
+    return GRPC_UNCOMPRESSED + length + message
 
 
 def _decode_grpc_state(frame: bytes) -> int | None:
     """Return the state in a `HealthCheckResponse`, or `None` if the frame has none."""
-    match list(frame):
-        # No compression, the length in four bytes, and the tag of field 1, which is a varint.
-        case [0, _, _, _, _, 0x08, state, *_]:
-            return state
-        case _:
-            return None
+    if not frame.startswith(GRPC_UNCOMPRESSED):
+        return None
+    message = frame[len(GRPC_UNCOMPRESSED) + GRPC_LENGTH_BYTES :]
+    if not message.startswith(GRPC_STATUS_TAG):
+        return None
+    varint = message.removeprefix(GRPC_STATUS_TAG)
+    return varint[0] if varint else None  # every state fits into one byte
 
 
 async def tcp(address: str) -> Result:
-    """Open a connection, and close it."""
+    """Open a TCP connection and close it again: critical if it cannot be opened."""
     try:
         host, port = parse_address(address)
         stream = await trio.open_tcp_stream(host, port)
@@ -213,12 +235,16 @@ def _describe_error(error: BaseException) -> str:
     for _ in range(CAUSES_MAX):
         if isinstance(error, ConnectionError) and error.errno:
             return f"{text} ({describe_errno(error.errno)})"
-        error = first_error(error.__cause__ or error.__context__ or error)
+        cause = error.__cause__ or error.__context__ or error
+        error = first_error(cause)
     return text
 
 
 async def udp(address: str, seconds: float) -> Result:
-    """Send an empty datagram: critical if the host answers that the port is closed."""
+    """Send an empty datagram: critical if the host answers that the port is closed.
+
+    The check passes if no answer arrives within `seconds`, or `SILENCE_SECONDS` if that is shorter.
+    """
     try:
         host, port = parse_address(address)
         candidates = await trio.socket.getaddrinfo(host, port, type=trio.socket.SOCK_DGRAM)
@@ -273,7 +299,8 @@ async def script(args: tuple[str, ...]) -> Result:
 async def _read(stream: trio.abc.ReceiveStream, output: bytearray) -> None:
     """Append the beginning of a stream to `output`, and discard the rest."""
     async for chunk in stream:
-        output += chunk[: OUTPUT_CHARS_MAX - len(output)]
+        room = OUTPUT_CHARS_MAX - len(output)
+        output += chunk[:room]
 
 
 def _read_rest(descriptor: int, output: bytearray) -> None:
@@ -283,7 +310,8 @@ def _read_rest(descriptor: int, output: bytearray) -> None:
             chunk = os.read(descriptor, OUTPUT_CHARS_MAX)
             if not chunk:
                 break
-            output += chunk[: OUTPUT_CHARS_MAX - len(output)]
+            room = OUTPUT_CHARS_MAX - len(output)
+            output += chunk[:room]
 
 
 PROBES: Final[Mapping[type[Probe], Callable[[Any, Clients], Awaitable[Result]]]] = {

@@ -74,9 +74,17 @@ class LocalCheck:
     """The check's service, or `None` for a node check."""
 
     def visible_to(self, caller: Caller) -> LocalCheck | None:
-        """Filter as in `Caller.visible`. Seeing credentials requires permission to register."""
+        """Return this check as a caller may see it, or `None` if the caller may not read it.
+
+        Credentials are removed, unless the caller may write the check's service or node.
+        """
         service = self.service
-        resource, name = ("node", caller.agent) if service is None else ("service", service.name)
+        if service is None:
+            resource = "node"
+            name = caller.agent
+        else:
+            resource = "service"
+            name = service.name
         if not caller.may_read(resource, name):
             return None
         if caller.may(Need(resource, WRITE, name)):
@@ -127,7 +135,7 @@ class Registration:
 
     @property
     def states(self) -> dict[str, CheckState]:
-        """The state of each check by ID, with the `marks`."""
+        """The state of each check by ID, including the checks in `marks`."""
         states = {check_id: run.state for check_id, run in self.runs.items()}
         return states | {mark.id: mark for mark in self.marks}
 
@@ -191,10 +199,12 @@ class LocalState:
         return None if registration is None else registration.service
 
     def record(self, service_id: str) -> InstanceRecord:
-        """Return what is known of a service, even of an absent one."""
-        if (registration := self.registrations.get(service_id)) is not None:
-            return registration.record
-        return self._absent.get(service_id) or InstanceRecord()
+        """Return a service's record, even if it is absent. An unknown ID has an empty record."""
+        if service_id in self.registrations:
+            return self.registrations[service_id].record
+        if service_id in self._absent:
+            return self._absent[service_id]
+        return InstanceRecord()
 
     def records(self) -> dict[str, InstanceRecord]:
         """Return the record of each service by ID, including the absent ones."""
@@ -210,12 +220,12 @@ class LocalState:
 
     def definition(self, check_id: str) -> Check | None:
         """Return the definition of a check; `None` if there is none with this ID."""
-        run = self.registrations[self.key_of_check(check_id)].runs.get(check_id)
+        run = self._find_run(check_id)
         return None if run is None else run.check
 
     def require_check(self, check_id: str) -> CheckRun:
         """Return a check; raise `NotRegistered` if there is none with this ID."""
-        run = self.registrations[self.key_of_check(check_id)].runs.get(check_id)
+        run = self._find_run(check_id)
         if run is None:
             raise NotRegistered(f"no check {check_id!r} is registered with this agent")
         return run
@@ -225,7 +235,7 @@ class LocalState:
         return self._check_keys.get(check_id, NODE)
 
     def ttl_checks(self, service_id: str) -> list[str]:
-        """Return the IDs of a service's TTL checks; raise `NotRegistered` without the service."""
+        """Return the IDs of a service's TTL checks; raise `NotRegistered` if it is unknown."""
         runs = self._require_registration(service_id).runs.items()
         return [check_id for check_id, run in runs if isinstance(run.check, TtlCheck)]
 
@@ -276,7 +286,9 @@ class LocalState:
 
     def copy_of(self, service_id: str) -> Registration:
         """Return a copy of a service's registration for `roll_back`, even if it is absent."""
-        registration = self.registrations.get(service_id) or Registration(self.record(service_id))
+        registration = self.registrations.get(service_id)
+        if registration is None:
+            registration = Registration(self.record(service_id))
         return evolve(registration, sources=dict(registration.sources))
 
     def roll_back(self, service_id: str, former: Registration, *, now: float) -> None:
@@ -288,11 +300,13 @@ class LocalState:
 
     def deregister(self, service_id: str) -> None:
         """Remove a service with all its checks; raise `NotRegistered` if it is unknown."""
-        self._store(service_id, self._require_known(service_id).deregister())
+        record = self._require_known(service_id)
+        self._store(service_id, record.deregister())
 
     def drain(self, service_id: str, *, terminating: bool) -> None:
         """Start or stop draining a service; raise `NotRegistered` if it is unknown."""
-        self._store(service_id, self._require_known(service_id).drain(terminating=terminating))
+        record = self._require_known(service_id)
+        self._store(service_id, record.drain(terminating=terminating))
 
     def maintain(self, service_id: str, reason: str | None) -> None:
         """Start the maintenance of a service or of the node, or end it if `reason` is `None`.
@@ -301,18 +315,19 @@ class LocalState:
             NotRegistered: the service is unknown.
 
         """
-        if service_id != NODE:
-            self._store(service_id, self._require_known(service_id).maintain(reason))
-            return
-        node = self.registrations[NODE]
-        node.record = node.record.maintain(reason)
-        self._set_marks(NODE, node)
-        self._mark_changed(NODE)
+        if service_id == NODE:
+            node = self.registrations[NODE]
+            node.record = node.record.maintain(reason)
+            self._set_marks(NODE, node)
+            self._mark_changed(NODE)
+        else:
+            record = self._require_known(service_id)
+            self._store(service_id, record.maintain(reason))
 
     # Checks.
 
     def register_check(self, check: Check, service_id: str, *, now: float) -> None:
-        """Add a check of a service or of the node, or replace the one with the same ID.
+        """Add a check to a service, or to the node (`NODE`). It replaces one with the same ID.
 
         Raises:
             NotRegistered: there is no such service.
@@ -321,11 +336,10 @@ class LocalState:
         """
         if not check.id:
             raise ValueError("a check that is registered separately needs an ID")
-        registration = (
-            self.registrations[NODE]
-            if service_id == NODE
-            else self._require_registration(service_id)
-        )
+        if service_id == NODE:
+            registration = self.registrations[NODE]
+        else:
+            registration = self._require_registration(service_id)
         self._require_free_check_id(check.id, service_id)
         self._remove_from_definition(registration, check.id)
         registration.separate[check.id] = None
@@ -337,9 +351,8 @@ class LocalState:
         node_and_service = self.registrations[NODE], self._require_registration(service_id)
         if any(entry.record.overrides.maintenance is not None for entry in node_and_service):
             return "maintenance"
-        return worst(
-            state.status for entry in node_and_service for state in entry.states.values()
-        ).value
+        statuses = (state.status for entry in node_and_service for state in entry.states.values())
+        return worst(statuses).value
 
     def deregister_check(self, check_id: str) -> str:
         """Remove a check, or end the maintenance with this ID; return its registration's key.
@@ -350,8 +363,9 @@ class LocalState:
         """
         key = self.key_of_check(check_id)
         registration = self.registrations[key]
-        if any(mark.id == check_id and mark.kind == "maintenance" for mark in registration.marks):
-            self.maintain(key, None)
+        maintenance_ids = [mark.id for mark in registration.marks if mark.kind == "maintenance"]
+        if check_id in maintenance_ids:
+            self.maintain(key, reason=None)
         else:
             self.require_check(check_id)
             self._remove_from_definition(registration, check_id)
@@ -392,7 +406,8 @@ class LocalState:
         expired = []
         removed = []
         for check_id in self._deadlines.due(now=now):
-            if (key := self._check_keys.get(check_id)) is None:
+            key = self._check_keys.get(check_id)
+            if key is None:
                 continue  # another check has just removed its service
             run = self.registrations[key].runs[check_id]
             if run.expire(now=now):
@@ -401,7 +416,8 @@ class LocalState:
             elif key != NODE:  # so the deadline was that of `deregister_critical_after`
                 self._store(key, self.record(key).abandon())
                 removed.append(key)
-        return [check_id for check_id in expired if check_id in self._check_keys], removed
+        still_registered = [check_id for check_id in expired if check_id in self._check_keys]
+        return still_registered, removed
 
     # Persistence.
 
@@ -461,7 +477,8 @@ class LocalState:
         """
         self._saved_results = dict(results)
         for key, instance in saved.completed_by(instances).items():
-            if (service := instance.record.service) is None:
+            service = instance.record.service
+            if service is None:
                 # Do not mark it as changed: the agent's own process may register it again soon.
                 self._remember_absent(key, instance.record)
                 continue
@@ -486,15 +503,19 @@ class LocalState:
 
     def results(self, *, now: float) -> dict[str, CheckResult]:
         """Return the last result of each check, with the seconds for which it is still valid."""
-        return {
-            check_id: CheckResult(
-                run.state.kind, run.state.status, run.state.output, run.expires_at - now
-            )
-            for entry in self.registrations.values()
-            for check_id, run in entry.runs.items()
-        }
+        results = {}
+        for registration in self.registrations.values():
+            for check_id, run in registration.runs.items():
+                state = run.state
+                remaining = run.expires_at - now
+                results[check_id] = CheckResult(state.kind, state.status, state.output, remaining)
+        return results
 
     # Details.
+
+    def _find_run(self, check_id: str) -> CheckRun | None:
+        key = self.key_of_check(check_id)
+        return self.registrations[key].runs.get(check_id)
 
     def _mark_changed(self, key: str) -> None:
         if not self._serverless:
@@ -502,7 +523,7 @@ class LocalState:
         self._on_change(key)
 
     def _store(self, service_id: str, record: InstanceRecord) -> None:
-        """Store a service's next record. Use `update` if its definition has other checks."""
+        """Store a service's next record. Unlike `update`, this does not start or replace checks."""
         self._absent.pop(service_id, None)
         if record.service is None:
             self._remove_registration(service_id)
@@ -519,11 +540,13 @@ class LocalState:
         self._mark_changed(service_id)
 
     def _remove_registration(self, service_id: str) -> None:
-        if (removed := self.registrations.pop(service_id, None)) is not None:
-            for check_id in list(removed.runs):
-                self._remove_run(removed, check_id)
-            for mark in removed.marks:
-                del self._check_keys[mark.id]
+        registration = self.registrations.pop(service_id, None)
+        if registration is None:
+            return
+        for check_id in list(registration.runs):
+            self._remove_run(registration, check_id)
+        for mark in registration.marks:
+            del self._check_keys[mark.id]
 
     def _remember_absent(self, service_id: str, record: InstanceRecord) -> None:
         """Keep an absent service's record if it would affect the service's next registration."""
@@ -539,15 +562,21 @@ class LocalState:
         marks = []
         if record.overrides.maintenance is not None:
             marks.append(maintenance_check(key, record.overrides.maintenance))
-        if reason := record.down_reason:
-            marks.append(CheckState(SERVICE_DOWN + key, Status.CRITICAL, reason, "Service Process"))
+        if record.down_reason:
+            check_id = SERVICE_DOWN + key
+            marks.append(
+                CheckState(check_id, Status.CRITICAL, record.down_reason, name="Service Process")
+            )
         registration.marks = marks
         self._check_keys.update((mark.id, key) for mark in marks)
 
     def _follow_definition(
         self, registration: Registration, record: InstanceRecord, *, now: float
     ) -> None:
-        """Run the checks of the next record. They keep their status until the provider changes."""
+        """Start, redefine and remove checks, so that they match the definition in `record`.
+
+        A check keeps its status, unless the record has a new generation, that is, a new provider.
+        """
         service = record.claims[-1].service
         checks = service.named_checks()
         is_same_provider = registration.record.generation == record.generation
@@ -567,7 +596,8 @@ class LocalState:
     ) -> None:
         """Add a check, or redefine the one with this ID, which keeps its status."""
         runs = self.registrations[key].runs
-        if (run := runs.get(check_id)) is not None:
+        run = runs.get(check_id)
+        if run is not None:
             self._mark_redefined(run.check, check_id)
             run.redefine(check, service=service_name)
         else:
@@ -586,18 +616,23 @@ class LocalState:
         del self._check_keys[check_id]
 
     def _mark_redefined(self, check: Check, check_id: str) -> None:
+        """Note that a check's task must be started or stopped. A TTL check has no task."""
         if not isinstance(check, TtlCheck):
             self.redefined[check_id] = None
 
     def _remove_from_definition(self, registration: Registration, check_id: str) -> None:
-        """Take a check out of its service's definition; the others keep their IDs."""
+        """Remove a check from its service's definition, if it is part of that definition.
+
+        The other checks get explicit IDs, because their default IDs depend on their positions.
+        """
         service = registration.service
         is_in_definition = check_id in registration.runs and check_id not in registration.separate
         if service is None or not is_in_definition:
             return
         named_checks = service.named_checks().items()
         rest = tuple(evolve(check, id=name) for name, check in named_checks if name != check_id)
-        amended = evolve_unchecked(registration.record.claims[-1].service, checks=rest)
+        newest_claim = registration.record.claims[-1]
+        amended = evolve_unchecked(newest_claim.service, checks=rest)
         self._store(service.id, registration.record.amend(amended))
 
     def _status_changed(self, check_id: str) -> None:
@@ -610,21 +645,25 @@ class LocalState:
         run = self.registrations[key].runs.get(check_id)
         if run is None:
             return inf
-        return run.expires_at if key == NODE else min(run.expires_at, run.removes_at)
+        if key == NODE:  # a node check has no service to remove
+            return run.expires_at
+        return min(run.expires_at, run.removes_at)
 
     def _require_free_ids(self, service: Service) -> None:
+        """Raise `ValueError` if the ID of a service or of one of its checks is not available."""
         if service.id == SERVERS and self.node.role is Role.SERVER:
             raise ValueError(f"the leader registers {SERVERS!r} for each server: choose another ID")
         for check_id in service.named_checks():
             self._require_free_check_id(check_id, service.id)
 
     def _require_free_check_id(self, check_id: str, key: str) -> None:
-        other_key = self._check_keys.get(check_id, key)
-        if other_key != key:
+        """Raise `ValueError` if a check ID belongs to another registration, or is reserved."""
+        other_key = self._check_keys.get(check_id)
+        if other_key is not None and other_key != key:
             owner_text = "the node" if other_key == NODE else f"service {other_key!r}"
             raise ValueError(f"check {check_id!r} belongs to {owner_text}: choose another check ID")
-        reserved = (SERVICE_MAINTENANCE, NODE_MAINTENANCE, SERVICE_DOWN)
-        if check_id == GOSSIP_CHECK or check_id.startswith(reserved):
+        reserved_prefixes = (SERVICE_MAINTENANCE, NODE_MAINTENANCE, SERVICE_DOWN)
+        if check_id == GOSSIP_CHECK or check_id.startswith(reserved_prefixes):
             raise ValueError(f"the ID {check_id!r} is reserved: choose another check ID")
 
     def _require_registration(self, service_id: str) -> Registration:
@@ -648,7 +687,10 @@ def _not_registered(service_id: str) -> NotRegistered:
 
 @contextmanager
 def _logged_errors(subject: str) -> Iterator[None]:
-    """Log a registration that this version refuses, although an earlier one accepted it."""
+    """Log and suppress the error if a saved service or check cannot be restored.
+
+    An earlier release may have accepted a registration that this one refuses.
+    """
     try:
         yield
     except (NotRegistered, ValueError) as error:

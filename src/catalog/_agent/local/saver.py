@@ -36,7 +36,7 @@ class Saver:
         """Return when the current registrations are on the agent's disk.
 
         Raises:
-            QuorumError: they cannot be written; they are written with the next change.
+            QuorumError: they cannot be written. The next call tries again.
 
         """
         files = self._files
@@ -65,7 +65,7 @@ class Saver:
             self._saved_version = version
 
     async def run(self) -> None:
-        """Save the results of checks, and changes that nobody waits for, until cancelled."""
+        """Periodically save the check results and any unsaved registrations, until cancelled."""
         local = self._local
         files = self._files
         if files is None:

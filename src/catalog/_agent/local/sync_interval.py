@@ -30,7 +30,8 @@ def spread(agents: int) -> int:
     """Return the factor by which this number of agents lengthens the intervals."""
     if agents <= FEW_AGENTS:
         return 1
-    return ceil(log2(agents / FEW_AGENTS)) + 1
+    doublings = ceil(log2(agents / FEW_AGENTS))
+    return 1 + doublings
 
 
 class SyncInterval:
@@ -44,9 +45,10 @@ class SyncInterval:
         self._retry_pauses = pauses(*RETRY_SECONDS, random)
 
     def next_full(self) -> float:
-        """Return the time until the next full sync, after a success."""
+        """Return the time until the next full sync after a success, and reset the retry backoff."""
         self._retry_pauses = pauses(*RETRY_SECONDS, self._random)
-        return self._interval * (1.0 + spread(self._count_agents()) * self._random.random())
+        extra_intervals = spread(self._count_agents()) * self._random.random()
+        return self._interval * (1.0 + extra_intervals)
 
     def next_outputs(self) -> float:
         """Return the time until the next full sync that includes outputs."""

@@ -58,12 +58,12 @@ class NodeWriter:
                 del self._pending_registrations[key]
 
     def servers(self, token: str = AGENT) -> Servers:
-        """Return the servers for the holder of a token."""
+        """Return a handle for the servers that uses this token, by default the agent's own."""
         servers = self._own_servers()
-        return servers.with_token(token) if token else servers
+        return servers if token == AGENT else servers.with_token(token)
 
     async def read(self) -> Reply[NodeView | None]:
-        """Read the node with the agent's token; if it is invalid, use another token."""
+        """Read this node with the agent's token. If that is unknown, try the services' tokens."""
         name = self._local.node.name
         try:
             return await self.servers().read(Services.node, name)
@@ -74,14 +74,15 @@ class NodeWriter:
             raise
 
     async def add_node(self) -> int:
-        """Register the node with its health. Without that it would count as an external one."""
+        """Register this node as an agent's, so that it does not count as an external node."""
         return await self.servers().do(Services.register_agent, self._local.node)
 
     async def write(self, key: str) -> int:
         """Write a registration's current state to the catalog, or remove it; return the index."""
         registration = self._local.in_raft(key)
+        token = AGENT if registration is None else registration.token
         try:
-            index = await self._write_as(registration.token if registration else AGENT, key)
+            index = await self._write_as(token, key)
         except Denied as denial:
             if key in self._pending_registrations:
                 raise
@@ -103,10 +104,11 @@ class NodeWriter:
         except Refused as refusal:
             if refusal.code != UNKNOWN_NODE:
                 raise
-        await self.add_node()  # somebody has removed it
+        await self.add_node()  # somebody has removed the node from the catalog
         return await self._send(self.servers(token), key)
 
     async def _send(self, servers: Servers, key: str) -> int:
+        """Send the command that stores a registration, or removes it if it is not in Raft."""
         node = self._local.node.name
         registration = self._local.in_raft(key)
         if registration is None:
@@ -116,7 +118,11 @@ class NodeWriter:
         return await servers.do(Services.sync, node, service, states, retag=registration.retagged)
 
     async def _retry_with_other_tokens(self, key: str, denial: Exception) -> int:
-        """Try the other tokens for one registration; return the index, or raise `denial`."""
+        """Write a registration with the fallback tokens, and return the index.
+
+        If all are denied, raise `denial`. Before that, try to remove the service if it is critical
+        or draining, because the catalog would otherwise keep showing it as healthy.
+        """
         for token in self._fallback_tokens(key, denial):
             with suppress(Denied):
                 return await self._write_as(token, key)
@@ -130,8 +136,10 @@ class NodeWriter:
     def _fallback_tokens(self, key: str, denial: Exception) -> list[str]:
         """Return the tokens to try, in order, after a registration's own token was denied."""
         registration = self._local.registrations.get(key)
-        if registration and registration.token and not registration.source.accepted:
-            return []  # its token may never have been permitted to register it
+        if registration is not None:
+            is_unverified = registration.token != AGENT and not registration.source.accepted
+            if is_unverified:
+                return []  # its token may never have been permitted to register it
         tokens = []
         if key in self._latest_tokens:
             tokens.append(self._latest_tokens[key])
@@ -143,7 +151,6 @@ class NodeWriter:
         registration = self._local.registrations.get(key)
         if registration is None or registration.service is None:
             return False
-        states = registration.states.values()
-        return registration.service.terminating or any(
-            state.status is Status.CRITICAL for state in states
-        )
+        if registration.service.terminating:
+            return True
+        return any(state.status is Status.CRITICAL for state in registration.states.values())
