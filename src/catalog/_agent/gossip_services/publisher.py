@@ -24,6 +24,8 @@ ID_BYTES_MAX: Final = 510
 """With `PREFIX`, this is the longest key of a record."""
 OVERHEAD_BYTES: Final = 64
 """Counted towards the limit for each service, and for each of its checks."""
+NO_INDEX: Final = 0
+"""Returned for a change that has no gossip index. It is lower than every real index."""
 FIRST_REVIEW_SECONDS: Final = 0.5
 """How long saved instances wait for the check of their tokens. Lookups wait for them."""
 
@@ -62,7 +64,12 @@ class RecordPublisher:
         view.restoring = self._restored
 
     def admit(self, service: Service, token: str) -> Service:
-        """Return the definition to register; raise `ValueError` if it may not use gossip."""
+        """Check a new definition, and return it with the replication that this agent will use.
+
+        Raises:
+            ValueError: the service would use gossip replication, but may not.
+
+        """
         if not self._uses_gossip(service):
             return service
         self._view.check_allowed(service.name)
@@ -83,18 +90,19 @@ class RecordPublisher:
             ProtocolError: it exceeds the size limit.
 
         """
-        name = self._names.get(key)
+        name = self._names.get(key)  # read it first, because the flush forgets a removed service
         if name is not None:
             self._check_capacity(key)
         await self._flush()
         if name is None:  # the node, or a service without a record
-            return 0 if self._serverless else None
-        if self._local.in_raft(key) is not None and not self._serverless:
-            return None  # it has just switched from gossip to Raft
-        return self._view.indexes.get(("service", name), 0)
+            return NO_INDEX if self._serverless else None
+        has_switched_to_raft = self._local.in_raft(key) is not None and not self._serverless
+        if has_switched_to_raft:
+            return None
+        return self._view.indexes.get(("service", name), NO_INDEX)
 
     async def run(self) -> None:
-        """Publish the results of checks, and other changes without a caller, until cancelled."""
+        """Publish the restored services, and then each registration that is marked as dirty."""
         with trio.move_on_after(FIRST_REVIEW_SECONDS):
             await self._token_review.check(self._token_review.in_use())
         await self._flush()
@@ -114,8 +122,10 @@ class RecordPublisher:
 
     def mark_dirty(self, key: str) -> None:
         """Note that a registration has changed; `publish` or `run` then writes its record."""
-        if (service := self._service(key)) is not None:
+        service = self._service(key)
+        if service is not None:
             self._names[key] = service.name
+        # The node's checks are published only while this agent has gossip services.
         needs_record = bool(self._names) if key == NODE else key in self._names
         if needs_record:
             self._dirty_keys[key] = None
@@ -126,7 +136,7 @@ class RecordPublisher:
             self.mark_dirty(key)
 
     def _check_capacity(self, key: str) -> None:
-        """Raise `ProtocolError` if a service has grown, and all of them exceed the limit."""
+        """Raise `ProtocolError` if a service has grown, and the total size exceeds the limit."""
         growth = self._size(key) - self._sizes.get(key, 0)
         total = sum(self._sizes.values()) + growth
         if growth > 0 and total > self._bytes_max:
@@ -137,8 +147,12 @@ class RecordPublisher:
             )
 
     def _size(self, key: str) -> int:
-        """Return the size of a service, without anything that changes while it runs."""
-        if (service := self._service(key)) is None:
+        """Return the bytes that a service counts towards the limit.
+
+        Check results and draining are left out, so that a running service never outgrows the limit.
+        """
+        service = self._service(key)
+        if service is None:
             return 0
         record = Published(_without_defaults(service, terminating=False)).encode()
         size = OVERHEAD_BYTES + len(key) + len(record)
@@ -161,8 +175,7 @@ class RecordPublisher:
                 fits = await self._try_write(key)
                 if not fits:
                     if key not in failed_before:
-                        text = "there is no room in gossip for %(key)r"
-                        log_event(ERROR, "gossip_full", text, key=key or "the node's checks")
+                        _log_no_room(key)
                     self._failed_keys[key] = None
                     await self._put(key, None)  # the old record may say that it is healthy
                 pending.pop(key, None)
@@ -180,7 +193,10 @@ class RecordPublisher:
             self._sizes[key] = self._size(key)
 
     async def _try_write(self, key: str) -> bool:
-        """Publish a record, without outputs and notes if necessary; false if it does not fit."""
+        """Publish a registration's record, and return whether it fits into gossip.
+
+        If it is too large, try again without the outputs and notes of its checks.
+        """
         for chars_max in (TEXT_CHARS_MAX, 0):
             with suppress(rumor.TooLarge):
                 await self._put(key, self._build_record(key, chars_max))
@@ -205,25 +221,41 @@ class RecordPublisher:
     def _service(self, key: str) -> Service | None:
         """Return a service if it is registered and uses gossip replication."""
         service = self._local.service(key)
-        return service if service is not None and self._uses_gossip(service) else None
+        if service is None or not self._uses_gossip(service):
+            return None
+        return service
 
     def _build_record(self, key: str, chars_max: int) -> bytes | None:
-        """Return a registration's record, or `None` if it must not have one."""
+        """Return a registration's record, or `None` if it must not have one.
+
+        The output and the notes of each check are truncated to `chars_max` characters.
+        """
         registrations = self._local.registrations
         if key == NODE:
             states = _truncated_states(registrations[NODE], chars_max)
             return Published(None, states).encode() if states else None
-        if (service := self._service(key)) is None:
+        service = self._service(key)
+        if service is None:
             return None
         is_denied = (service.name, registrations[key].token) in self._token_review.denied
         if is_denied or not self._view.is_allowed(service.name):
             return None
         compact_service = _without_defaults(service, terminating=service.terminating)
-        return Published(compact_service, _truncated_states(registrations[key], chars_max)).encode()
+        states = _truncated_states(registrations[key], chars_max)
+        return Published(compact_service, states).encode()
+
+
+def _log_no_room(key: str) -> None:
+    subject = "the node's checks" if key == NODE else key
+    log_event(ERROR, "gossip_full", "there is no room in gossip for %(key)r", key=subject)
 
 
 def _without_defaults(service: Service, *, terminating: bool) -> Service:
-    """Reset fields to their defaults to save space. The reader restores the ID and replication."""
+    """Return the service as it is published: without check definitions, which may be secret.
+
+    The ID and the replication are reset to their defaults, which take no space in a record. The
+    reader restores both.
+    """
     return evolve_unchecked(
         service, id=service.name, checks=(), replication=RAFT, terminating=terminating
     )

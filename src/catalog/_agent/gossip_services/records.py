@@ -28,7 +28,7 @@ class Published:
     checks: tuple[CheckState, ...] = ()
 
     def encode(self) -> bytes:
-        """Return the record. Defaults are left out, so that a usual one fits into a packet."""
+        """Return the record's bytes. Defaults are omitted, so that most records fit in a packet."""
         plain = _serializer().plain(self)
         defaults = _serializer().plain(_DEFAULTS)
         service = plain["service"]

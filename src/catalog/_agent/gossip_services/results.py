@@ -15,7 +15,8 @@ from catalog._registry.services.values import Instance, NodeCheck, NodeView, Vie
 def _lookup(view: GossipView, name: str, node_meta: Pairs, **_order: str) -> View:
     instances = view.by_name.get(name.lower(), {})
     rows = (instances[key] for key in sorted(instances))
-    return View(0, name, tuple(row for row in rows if has_meta(row.node, node_meta)))
+    matching = tuple(row for row in rows if has_meta(row.node, node_meta))
+    return View(index=0, name=name, instances=matching)  # the caller supplies the index
 
 
 def _names(view: GossipView, node_meta: Pairs) -> Tags:
@@ -38,13 +39,20 @@ def _checks(
 ) -> tuple[NodeCheck, ...]:
     nodes = _nodes(view, node_meta, instances=True)
     checks = (check for node in nodes for check in _checks_of(node))
-    return tuple(check for check in checks if status is None or check.state.status == status)
+    if status is None:
+        return tuple(checks)
+    return tuple(check for check in checks if check.state.status == status)
 
 
 def _checks_of(view: NodeView) -> Iterator[NodeCheck]:
-    yield from (NodeCheck(view.node, None, state) for state in (view.health, *view.checks) if state)
+    """Yield all checks on a node: its gossip health, its own checks, and those of its instances."""
+    if view.health is not None:
+        yield NodeCheck(view.node, None, view.health)
+    for state in view.checks:
+        yield NodeCheck(view.node, None, state)
     for instance in view.instances:
-        yield from (NodeCheck(view.node, instance.service, state) for state in instance.checks)
+        for state in instance.checks:
+            yield NodeCheck(view.node, instance.service, state)
 
 
 GOSSIP_QUERIES: Final[Mapping[object, Callable[..., Any]]] = {
@@ -60,17 +68,19 @@ GOSSIP_QUERIES: Final[Mapping[object, Callable[..., Any]]] = {
 def union(raft: Any, gossip: Any, *, near: str = "") -> Any:
     """Return the union of two results of the same read, or of two values with the same key.
 
-    With `near` the order of the servers' part stays, and gossip's instances on other nodes follow.
+    Rows are sorted by key, unless `near` names a node. Then that node's rows come first, followed
+    by the servers' rows in their order, and then by gossip's.
     """
-    if not raft or not gossip:
-        return raft or gossip
+    if not raft:
+        return gossip
+    if not gossip:
+        return raft
     match raft:
         case dict():
             return tags_of((*raft.items(), *gossip.items()))
         case View() | NodeView():
-            return evolve_unchecked(
-                raft, instances=union(raft.instances, gossip.instances, near=near)
-            )
+            instances = union(raft.instances, gossip.instances, near=near)
+            return evolve_unchecked(raft, instances=instances)
         case tuple():
             return _union_of_rows(raft, gossip, near)
         case _:
@@ -80,15 +90,19 @@ def union(raft: Any, gossip: Any, *, near: str = "") -> Any:
 def _union_of_rows(raft: tuple[Any, ...], gossip: tuple[Any, ...], near: str) -> tuple[Any, ...]:
     """Merge two lists of instances, nodes or checks by their keys."""
     rows = {_key(row): row for row in raft}
-    rows |= {_key(row): union(rows.get(_key(row)), row) for row in gossip}
+    merged = {}
+    for row in gossip:
+        key = _key(row)
+        merged[key] = union(rows.get(key), row)
+    rows |= merged
     if not near:
         return tuple(rows[key] for key in sorted(rows))
-    # The sort is stable, so the servers' order by distance stays.
+    # Move the rows of `near` to the front. The sort is stable, so the rest keep their order.
     return tuple(sorted(rows.values(), key=lambda row: row.node.name != near))
 
 
 def _key(row: Instance | NodeView | NodeCheck) -> tuple[str, str]:
-    """Return the name of a row's node, and the row's ID on that node."""
+    """Return the name of a row's node, and the row's ID on that node, which is empty for a node."""
     if isinstance(row, Instance):
         return row.key
     if isinstance(row, NodeCheck):

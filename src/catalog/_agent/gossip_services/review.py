@@ -52,17 +52,21 @@ class TokenReview:
             self._on_change()
 
     async def run(self) -> None:
-        """Review the instances until cancelled."""
+        """Check all tokens after each `restart`, and poll those that are not permitted yet."""
         while True:
             self._mode_changed = trio.Event()
             pending = self.in_use()
             while not self._mode_changed.is_set():
                 pending = await self.check(pending)
-                with trio.move_on_after(RECHECK_SECONDS if pending else inf):
+                timeout = RECHECK_SECONDS if pending else inf
+                with trio.move_on_after(timeout):
                     await self._mode_changed.wait()
 
     async def check(self, uses: set[TokenUse]) -> set[TokenUse]:
-        """Check tokens, and return the uses that are denied or could not be checked."""
+        """Check whether tokens may register their services, and update `denied`.
+
+        Return the pairs to check again later: those that are denied, or could not be checked.
+        """
         in_use = self.in_use()
         self.denied &= in_use
         pending = uses & in_use
@@ -85,7 +89,10 @@ class TokenReview:
         return pending
 
     def in_use(self) -> set[TokenUse]:
-        """Return the name and token of each instance, and of each claim that may replace one."""
+        """Return the service name and the token of every claim that uses gossip replication.
+
+        Older claims count too, because one takes over when the newest claim is released.
+        """
         return {
             (claim.service.name, registration.sources[claim.owner].token)
             for registration in self._local.registrations.values()

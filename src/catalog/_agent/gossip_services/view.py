@@ -97,7 +97,10 @@ class GossipView:
 
     @property
     def partial(self) -> bool:
-        """True until an agent that started alone has heard from the others that it knows of."""
+        """True while instances may be missing, because this agent has not reached the others yet.
+
+        This applies only to an agent that is not a server, and that reached no other at its start.
+        """
         return self._agents.missed_others and not self._caught_up and not self._config.server
 
     def index(self, topic: Topic) -> int:
@@ -115,7 +118,10 @@ class GossipView:
             )
 
     def nodes(self, only: str | None = None) -> Iterator[NodeView]:
-        """Yield the nodes that have instances, or in a serverless cluster every live agent's."""
+        """Yield the nodes that have instances. In a serverless cluster, yield all live nodes.
+
+        If `only` is given, yield only the nodes with that name.
+        """
         agents = self._agents.known
         for name in self._agent_names(only):
             records = sorted(self._by_node.get(name, {}).items())
@@ -136,7 +142,10 @@ class GossipView:
                     yield NodeView(node, ALIVE, create_index=0, modify_index=0)
 
     def _agent_names(self, only: str | None) -> list[str]:
-        """Return the names of all agents, or those equal to `only`, if necessary ignoring case."""
+        """Return the names of all agents, or just those that match `only`.
+
+        An exact match wins. If there is none, case is ignored.
+        """
         agents = self._agents.known
         if only is None:
             return list(agents)
@@ -162,7 +171,7 @@ class GossipView:
         self.refresh_all()  # at once, because the first reads may already be waiting
         async with self._gossip.subscribe() as events, trio.open_nursery() as nursery:
             nursery.start_soon(self._catch_up)
-            self.refresh_all()
+            self.refresh_all()  # records may have changed before the subscription began
             async for event in events:
                 if isinstance(event, rumor.RecordChanged):
                     self.refresh(event.owner)
@@ -173,17 +182,20 @@ class GossipView:
 
     async def _catch_up(self) -> None:
         """End the `partial` state shortly after the first contact, and wake the readers."""
-        if self.partial:
-            while len(self._agents.known) == 1:
-                await self._agents.wait_change()
-            await trio.sleep(CATCH_UP_SECONDS)
-            self._caught_up = True
-            self.touch({topic: 0 for topic in self._waiters if topic in self.indexes})
+        if not self.partial:
+            return
+        while len(self._agents.known) == 1:  # this agent knows only itself
+            await self._agents.wait_change()
+        await trio.sleep(CATCH_UP_SECONDS)
+        self._caught_up = True
+        awaited_topics = [topic for topic in self._waiters if topic in self.indexes]
+        self.touch(dict.fromkeys(awaited_topics, 0))  # no fingerprint changes
 
     def refresh_all(self, *, decode_all: bool = False) -> None:
         """Read the records of all agents again; see `refresh`."""
         self._refresh_members()
-        for owner in dict.fromkeys((*self._by_node, *self._gossip.records(PREFIX))):
+        former_and_current_owners = dict.fromkeys((*self._by_node, *self._gossip.records(PREFIX)))
+        for owner in former_and_current_owners:
             self.refresh(owner, decode_all=decode_all)
 
     def reconsider(self) -> None:
@@ -191,7 +203,10 @@ class GossipView:
         self.refresh_all(decode_all=True)
 
     def _refresh_members(self) -> None:
-        """Without servers, the list of nodes is the list of agents, so their changes count too."""
+        """Advance the index of `EVERYTHING` after a change of membership.
+
+        Only a serverless cluster needs this, because there the list of nodes is the list of agents.
+        """
         if not self.serverless:
             return
         self._agents.read()
@@ -217,8 +232,10 @@ class GossipView:
                 del records[key]
                 self._replace_instance(old, None)
             elif decode_all or has_node_changed or old_data != published[key]:
-                new = None if node is None else self._decode(node, key, published[key], node_checks)
-                records[key] = _Record(published[key], self._replace_instance(old, new))
+                data = published[key]
+                new = None if node is None else self._decode(node, key, data, node_checks)
+                stored = self._replace_instance(old, new)
+                records[key] = _Record(data, stored)
         if records:
             self._node_checks[owner] = node_checks
         else:
@@ -226,11 +243,12 @@ class GossipView:
             self._node_checks.pop(owner, None)
 
     def _node(self, name: str) -> Node | None:
+        """Return the node of a gossip member, or `None` if the member is unknown or no agent."""
         self._agents.read()
         try:
             return node_of(self._agents.known[name])
         except (KeyError, TypeError, ValueError):
-            return None  # its metadata is not that of an agent
+            return None
 
     def _decode(self, node: Node, key: str, data: bytes, node_record: bytes) -> Instance | None:
         """Return the instance in a record. If the record is invalid, log that and return `None`."""
@@ -256,7 +274,10 @@ class GossipView:
         )
 
     def _replace_instance(self, old: Instance | None, new: Instance | None) -> Instance | None:
-        """Add, replace or remove an instance. Return the new one with its indexes."""
+        """Replace `old` with `new`, and return `new` with its indexes filled in.
+
+        `old` is `None` to add an instance, and `new` is `None` to remove one.
+        """
         self.touch(_fingerprint_changes(old, new))
         if old is not None:
             del self.by_name[_name_of(old)][old.key]
@@ -280,24 +301,30 @@ class GossipView:
         return instance
 
     def _remember_empty(self, name: str) -> None:
-        """Keep the index of a service without instances, until too many others have none."""
-        if (evicted := self._empty_services.put(name, None)) is not None:
+        """Note that a service has no instances left. At the limit, forget the oldest such one."""
+        evicted = self._empty_services.put(name, None)
+        if evicted is not None:
             oldest, _ = evicted
             del self.by_name[oldest]
             del self.indexes["service", oldest]
 
     def touch(self, changes: Mapping[Topic, int]) -> None:
-        """Advance the indexes of topics, add to their fingerprints, and wake their readers."""
+        """Advance the indexes of topics, and wake their readers.
+
+        `changes` maps each topic to the amount to add to its fingerprint, which may be zero.
+        """
         now = time_ns() // TICK_NANOSECONDS
         for topic, change in changes.items():
             ticks, fingerprint = divmod(self.index(topic), FINGERPRINT_MODULUS)
             fingerprint = (fingerprint + change) % FINGERPRINT_MODULUS
-            self.indexes[topic] = max(ticks + 1, now) * FINGERPRINT_MODULUS + fingerprint
+            ticks = max(ticks + 1, now)  # the index must increase even if the clock does not
+            self.indexes[topic] = ticks * FINGERPRINT_MODULUS + fingerprint
             for scope in self._waiters.get(topic, ()):
                 scope.cancel()
 
 
 def _name_of(instance: Instance) -> str:
+    """Return the key of an instance's service in `GossipView.by_name`."""
     return instance.service.name.lower()
 
 
@@ -322,4 +349,6 @@ def _fingerprint_changes(old: Instance | None, new: Instance | None) -> Counter[
 
 def _fingerprint(*values: object) -> int:
     """Return a number that is the same on all agents for equal values."""
-    return int.from_bytes(blake2b(ascii(values).encode(), digest_size=8).digest())
+    text = ascii(values)
+    digest = blake2b(text.encode(), digest_size=8).digest()
+    return int.from_bytes(digest)
