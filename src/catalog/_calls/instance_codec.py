@@ -36,7 +36,7 @@ _cache: Final[dict[str, Encoded]] = {}
 def encode_instances(
     service: str, instances: tuple[Instance, ...], earlier: Encoded = _EMPTY
 ) -> list[bytes]:
-    """Return the encoding of each instance. Instances in `earlier` are not encoded again either."""
+    """Return the encoding of each instance, reusing the encodings in the cache and in `earlier`."""
     cached = _cache.get(service, _EMPTY)
     if instances is cached.instances:
         return cached.parts
@@ -48,7 +48,7 @@ def encode_instances(
 
 
 def decode_instances(service: str, parts: list[bytes]) -> tuple[Instance, ...]:
-    """Return the instances. Instances that have not changed stay the same objects."""
+    """Return the instance that each part encodes, reusing the cached objects where possible."""
     cached = _cache.get(service, _EMPTY)
     if parts == cached.parts:
         return cached.instances

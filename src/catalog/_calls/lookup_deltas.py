@@ -73,8 +73,9 @@ class SentLookups:
     ) -> bytes | None:
         """Return the body of a lookup's frame, or `None` if the call is no lookup.
 
-        The frame must be sent next. The connections that send the same `reply` may share its
-        `deltas`, which are keyed by base.
+        This frame must be the next one on the connection, because it changes the slots. `deltas`
+        caches the deltas to `reply` by the result that they start from. Connections that send the
+        same reply may share it.
 
         Raises:
             ProtocolError: the result is too large.
@@ -85,7 +86,9 @@ class SentLookups:
         view = reply.value
         selection = bool(call.arguments.get("healthy")), call.arguments.get("tag")
         key = call.token, call.datacenter, view.name, selection
-        old = self._slots.get(key) or _Slot(next(self._numbers))
+        old = self._slots.get(key)
+        if old is None:
+            old = _Slot(next(self._numbers))
         if deltas is None:
             deltas = {}
         base_id = id(old.parts)
@@ -102,7 +105,7 @@ class SentLookups:
         return body
 
     def _slots_to_evict(self, key: Hashable, new: _Slot) -> list[Hashable]:
-        """Return the keys of the other slots that must go, so that `new` fits under `key`."""
+        """Return the keys of the other slots to evict, so that `new` can be stored under `key`."""
         excess = self._size + new.size - INSTANCES_MAX
         if key in self._slots:
             excess -= self._slots[key].size
@@ -118,17 +121,19 @@ class SentLookups:
     def _store(self, key: Hashable, new: _Slot, evicted: list[Hashable]) -> None:
         """Remove the evicted slots, and store `new` as the most recently used one."""
         for removed_key in (*evicted, key):
-            if (removed := self._slots.pop(removed_key, None)) is not None:
+            removed = self._slots.pop(removed_key, None)
+            if removed is not None:
                 self._size -= removed.size
         self._slots[key] = new
         self._size += new.size
 
 
 def _delta_between(old: _Slot, reply: Reply[View]) -> _Delta:
+    """Return the delta that turns the instances in a slot into those of a reply."""
     view = reply.value
     if view.instances is old.instances:
         parts = old.parts
-        spans = [(0, len(old.parts))]
+        spans = [(0, len(old.parts))]  # one span that keeps all the old instances
     else:
         parts = encode_instances(view.name, view.instances, Encoded(old.instances, old.parts))
         _check_whole_size(view.name, parts)
@@ -138,7 +143,10 @@ def _delta_between(old: _Slot, reply: Reply[View]) -> _Delta:
 
 
 def _check_whole_size(name: str, parts: list[bytes]) -> None:
-    """Refuse a result when it outgrows a frame, and not only when a reconnect needs all of it."""
+    """Raise `ProtocolError` if the full result would not fit into a frame.
+
+    Its delta might fit, but then the lookup would only fail later, after a reconnect.
+    """
     size = REPLY_BYTES + sum(map(len, parts)) + PART_HEADER_BYTES * len(parts)
     if size > codec.RESULT_BYTES_MAX:
         raise ProtocolError(
@@ -154,7 +162,13 @@ class ReceivedLookups:
         self._slots: dict[int, tuple[Instance, ...]] = {}
 
     def decode(self, body: bytes) -> Reply[View]:
-        """Return the whole result. After a `ProtocolError` the connection must end."""
+        """Apply a delta, and return the full result.
+
+        Raises:
+            ProtocolError: the delta is invalid. The caller must close the connection, because its
+                slots may no longer match the agent's.
+
+        """
         try:
             envelope, slot, spans, parts, evicted = load_message(body)
             reply: Reply[Any] = _serializer().typed(envelope)
@@ -172,7 +186,8 @@ class ReceivedLookups:
 
 
 def _with_instances(reply: Reply[View], instances: tuple[Instance, ...]) -> Reply[View]:
-    return evolve_unchecked(reply, value=evolve_unchecked(reply.value, instances=instances))
+    view = evolve_unchecked(reply.value, instances=instances)
+    return evolve_unchecked(reply, value=view)
 
 
 @cache

@@ -30,20 +30,21 @@ def is_no_op(denial: Exception) -> bool:
 
 
 async def _latest_index(read: Read, *_args: object, **_kwargs: object) -> int:
+    """Return the result of a command that has changed nothing: the latest index."""
     return int(await read(Indexes.latest))
 
 
 async def _no_session(_read: Read, session: str) -> None:  # noqa: ARG001 - as in `Sessions.renew`
-    return None
+    """Return the result of renewing a session that does not exist."""
+    return
 
 
 async def _outcome(read: Read, steps: tuple[Step, ...], *, values: bool = True) -> Outcome:
-    """Run a transaction whose only writes are unchanged nodes and unknown sessions."""
-    reads = tuple(
-        ReadNode(step.node.name) if isinstance(step, RegisterNode) else step
-        for step in steps
-        if not isinstance(step, DestroySession)
-    )
+    """Compute the outcome of a transaction that changes nothing, by using only reads.
+
+    Its only write steps register a node that is unchanged, or destroy a session that is unknown.
+    """
+    reads = tuple(_as_read(step) for step in steps if not isinstance(step, DestroySession))
     outcome: Outcome
     if reads:
         outcome = await read(Transactions.read, reads)
@@ -51,9 +52,15 @@ async def _outcome(read: Read, steps: tuple[Step, ...], *, values: bool = True) 
         outcome = Outcome(await _latest_index(read), ())
     if outcome.ok and not values:
         return evolve(outcome, parts=())
+    # The skipped steps get an empty outcome, so that each step has one at its own position.
     results = iter(outcome.parts)
     parts = (StepOutcome() if isinstance(step, DestroySession) else next(results) for step in steps)
     return evolve(outcome, parts=tuple(parts))
+
+
+def _as_read(step: Step) -> Step:
+    """Replace the registration of an unchanged node with a read of that node."""
+    return ReadNode(step.node.name) if isinstance(step, RegisterNode) else step
 
 
 NO_OP_RESULTS: Final[dict[object, Callable[..., Awaitable[Any]]]] = {

@@ -84,7 +84,7 @@ class CacheEntry:
         return None
 
     async def until(self, is_done: Callable[[], bool]) -> None:
-        """Wait until a condition about this entry holds. Raise the error that stopped it."""
+        """Wait until `is_done` returns true. If the entry's query fails, raise its error."""
         while self._error is None and not is_done():
             await self._waiters.park()
         if self._error is not None:
@@ -107,13 +107,14 @@ class CacheEntry:
             current_turns().wake_in_batches(self._waiters)
 
     def check_contact(self) -> None:
-        """Wake the readers if the watch has lost or found its server."""
+        """Update `connected` and `current_at`. Wake the readers if contact was lost or regained."""
         was_connected = self.connected
         self.connected = self.reply is not None and self.source.connected
         if self.connected:
             self.current_at = trio.current_time()
         elif was_connected:  # the outage began before it was noticed
-            self.current_at = max(self._replied_at, trio.current_time() - FAILURE_DETECTION_SECONDS)
+            earliest_outage_start = trio.current_time() - FAILURE_DETECTION_SECONDS
+            self.current_at = max(self._replied_at, earliest_outage_start)
         if self.connected != was_connected:
             self.lost_at = trio.current_time()
             current_turns().wake_in_batches(self._waiters)
@@ -142,7 +143,9 @@ class QueryCache:
         self, key: Hashable, source: Callable[[], ResultSource], linger: float
     ) -> Iterator[CacheEntry]:
         """Keep an entry current during the block, and for `linger` seconds after it."""
-        entry = self._entries.get(key) or self._add(key, source())
+        entry = self._entries.get(key)
+        if entry is None:
+            entry = self._add(key, source())
         self._idle_entries[entry.linger].pop(key, None)
         entry.linger = max(entry.linger, linger)
         entry.readers += 1
@@ -151,15 +154,19 @@ class QueryCache:
         finally:
             entry.readers -= 1
             entry.expires_at = max(entry.expires_at, trio.current_time() + linger)
-            if not entry.readers and self._entries.get(key) is entry:
+            is_still_cached = self._entries.get(key) is entry
+            if is_still_cached and not entry.readers:
                 self._mark_idle(key, entry)
 
     def _mark_idle(self, key: Hashable, entry: CacheEntry) -> None:
-        if (evicted := self._idle_entries[entry.linger].put(key, entry)) is not None:
+        """Note that an entry has no readers. If too many have none, evict the oldest of them."""
+        evicted = self._idle_entries[entry.linger].put(key, entry)
+        if evicted is not None:
             oldest_key, _ = evicted
             self._evict(oldest_key)
 
     def _add(self, key: Hashable, source: ResultSource) -> CacheEntry:
+        """Create an entry, and start the task that keeps it current."""
         entry = CacheEntry(source)
         self._entries[key] = entry
 
@@ -186,7 +193,8 @@ class QueryCache:
             await trio.sleep(CONTACT_SECONDS)
             for entry in self._entries.values():
                 entry.check_contact()
-            # Watches start one after another. While any gets through, the others are only queued.
+            # Watches start one after another. If one has just connected to a data centre, the
+            # others for that data centre are only queued, so their wait is not an outage.
             reached = {entry.source.datacenter for entry in waiting if entry.connected}
             for entry in waiting:
                 if entry.source.datacenter in reached:

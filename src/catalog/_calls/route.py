@@ -64,7 +64,10 @@ class Route:
         return self._nursery.cancel_scope.cancel_called
 
     async def handle(self, *, stale: bool = False) -> Handle:  # noqa: ARG002 - for subclasses
-        """Return the handle for the next call. A client fails over between servers by itself."""
+        """Return the handle for the next call, and open the client if this is its first use.
+
+        `stale` says that the call is a stale read, for which a subclass may choose another handle.
+        """
         if self.is_closed:
             raise NoServers("this agent or client is closed")
         if self.client is None:
@@ -90,10 +93,11 @@ class Route:
             except (NoLeader, NoServers, NoPath, ServersNeeded) as reason:
                 return reason
             except QuorumError:
-                pass  # the first error says more
+                pass  # the diagnosis itself has failed, so report the original error
         return self._fallback_error(error)
 
     def _fallback_error(self, error: Unavailable) -> QuorumError:
+        """Return the error to report if the diagnosis finds no reason."""
         return NoServers(reason_of(error))
 
     async def _fail_fast(self) -> None:
@@ -122,7 +126,7 @@ class _RemoteRoute(Route):
         return await super().explain(error)
 
     async def _fail_fast(self) -> None:
-        with suppress(NoLeader):  # they may be holding an election
+        with suppress(NoLeader):  # the servers may be holding an election, so waiting can help
             await self._diagnose()
 
     def _fallback_error(self, error: Unavailable) -> QuorumError:
@@ -144,17 +148,21 @@ class RemoteRoutes:
         self._routes: dict[str, Route] = {}
 
     def to(self, datacenter: str) -> Route:
-        """Return the route to a data centre."""
+        """Return the route to a data centre, and create it if necessary."""
         if datacenter not in self._routes:
-            unused = [name for name, route in self._routes.items() if route.client is None]
-            if len(unused) >= UNUSED_ROUTES_MAX:
-                del self._routes[unused[0]]
+            self._limit_unused_routes()
             self._routes[datacenter] = _RemoteRoute(
                 self._nursery,
                 partial(self._connect, datacenter),
                 partial(self._diagnose, datacenter),
             )
         return self._routes[datacenter]
+
+    def _limit_unused_routes(self) -> None:
+        """At the limit, drop the oldest route that never connected. Callers may name any number."""
+        unused = [name for name, route in self._routes.items() if route.client is None]
+        if len(unused) >= UNUSED_ROUTES_MAX:
+            del self._routes[unused[0]]
 
 
 @asynccontextmanager
@@ -178,7 +186,8 @@ async def open_client(
     async def open_or_fail(address: str) -> trio.abc.Stream:
         try:
             return await open_stream(address)
-        except QuorumError as error:  # watches might give up, unless it is a `ConnectionError`
+        except QuorumError as error:
+            # A watch retries after a `ConnectionError`, but might give up after any other error.
             raise ConnectionError(reason_of(error)) from error
 
     async with quorum.connect(

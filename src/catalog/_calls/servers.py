@@ -118,13 +118,18 @@ class Servers:
     async def do(
         self, command: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """Apply a command exactly once, and return its result."""
+        """Apply a command exactly once, and return its result.
+
+        If the servers deny it only because it would change nothing, compute the result with reads;
+        see `catalog._calls.no_ops`.
+        """
         try:
             result: T = await self._call(_CallKind.COMMAND, command, args, kwargs)
         except Denied as denial:
-            if command not in NO_OP_RESULTS or not is_no_op(denial):
+            compute_result = NO_OP_RESULTS.get(command)
+            if compute_result is None or not is_no_op(denial):
                 raise
-            result = await NO_OP_RESULTS[command](self.read, *args, **kwargs)
+            result = await compute_result(self.read, *args, **kwargs)
         return result
 
     async def read(
@@ -141,7 +146,8 @@ class Servers:
         try:
             result: tuple[T, float] = await self._call(_CallKind.STALE_READ, query, args, kwargs)
         except TokenNotFound:  # the token may be newer than that server's state
-            return await self.read(query, *args, **kwargs), 0.0
+            current = await self.read(query, *args, **kwargs)
+            return current, 0.0  # a linearizable read has no age
         return result
 
     def watch(
@@ -168,10 +174,12 @@ class Servers:
             with self.following(REPEAT_SECONDS, query, *args, **kwargs) as entry:
                 if isinstance(options, Following):
                     return await _follow(entry, fetch, options.after, options)
-                return deepcopy(await self._blocking_query(entry, fetch, options.after, options))
+                reply = await self._blocking_query(entry, fetch, options.after, options)
+                return deepcopy(reply)
         if options.max_age is not None:
             with self.following(CACHE_SECONDS, query, *args, **kwargs) as entry:
-                return deepcopy(await _cached_reply(entry, fetch, options.max_age))
+                reply = await _cached_reply(entry, fetch, options.max_age)
+                return deepcopy(reply)
         return await fetch()
 
     async def backup(self, path: str | Path) -> int:
@@ -180,7 +188,9 @@ class Servers:
         handle: Any = await route.handle()
         try:
             if isinstance(handle, quorum.Client):
-                return int(await handle.with_token(self.token or "").backup(path))
+                client = handle.with_token(self.token or "")
+                return int(await client.backup(path))
+            # The local server's `backup` takes no token, so check the permission first.
             await self.read(BaseRegistry.check_operator)
             return int(await handle.server.backup(path))
         except (Unavailable, Denied, quorum.Stopped) as error:
@@ -189,9 +199,13 @@ class Servers:
     def following(
         self, linger: float, query: Callable[..., Reply[Any]], /, *args: Any, **kwargs: Any
     ) -> AbstractContextManager[CacheEntry]:
-        """Keep the shared copy of a result current until `linger` seconds after the block exits."""
-        key = self.datacenter, self.token, query, args, *kwargs.items()
-        return self.copies.reading(key, partial(Results, self, query, args, kwargs), linger)
+        """Return a context manager that provides the cache entry of a query.
+
+        The entry is kept current during the block, and for `linger` seconds after it.
+        """
+        key = (self.datacenter, self.token, query, args, *kwargs.items())
+        start_watch = partial(Results, self, query, args, kwargs)
+        return self.copies.reading(key, start_watch, linger)
 
     async def _query_once(
         self, options: ReadOptions, query: Callable[..., Reply[T]], args: Any, kwargs: Any
@@ -213,7 +227,7 @@ class Servers:
         after: int,
         options: ReadOptions,
     ) -> Reply[T]:
-        """Return a reply as soon as its index is above `after`: a blocking query."""
+        """Return a reply whose index is above `after`, or the current one when the wait ends."""
         deadline = trio.current_time() + options.wait
         fetch = partial(_fetch_despite_overload, fetch, deadline)
         if entry.current_reply(after) is None:
@@ -233,7 +247,10 @@ class Servers:
         return await fetch()
 
     async def _is_unknown_index(self, index: int) -> bool:
-        """Return whether an index is of an earlier cluster, whose data is lost."""
+        """Return whether an index comes from an earlier cluster, whose data is lost.
+
+        Return false if the servers do not answer in time.
+        """
         with trio.move_on_after(OUTAGE_SECONDS), suppress(Unavailable):
             return await self.read(Indexes.is_unknown, index)
         return False
@@ -261,7 +278,8 @@ class Servers:
                 if is_command and error.in_doubt:
                     raise quorum.Indeterminate(error.reason) from error
             except (Unavailable, Denied, quorum.Stopped) as error:
-                if (primary := _redirect_to_primary(error, self)) is not None:
+                primary = _redirect_to_primary(error, self)
+                if primary is not None:
                     return await self._call_primary(primary, kind, method, args, kwargs)
                 should_retry = may_retry_timeout and _timed_out_despite_leader(error, handle, route)
                 if not should_retry:
@@ -274,9 +292,10 @@ class Servers:
     async def _call_primary(
         self, primary: Servers, kind: _CallKind, method: Callable[..., Any], args: Any, kwargs: Any
     ) -> Any:
-        """Make a call in the primary data centre. After `set_token`, wait for the token's copy.
+        """Make a call in the primary data centre.
 
-        The creator of a token is about to use it in this data centre.
+        After `set_token`, wait until the token has been replicated to this data centre, because its
+        creator is about to use it here.
         """
         result = await primary._call(kind, method, args, kwargs)
         if method is Tokens.set_token:
@@ -294,22 +313,27 @@ class Servers:
                 await trio.sleep(COPY_POLL_SECONDS)
 
     def part_with(self, method: Callable[..., Any], whole: Handle, route: Route) -> Any:
-        """Return the handle of the part that has a method, for this token."""
+        """Return a handle with this token for the part of the registry that defines `method`.
+
+        `whole` is the handle of the whole registry. The route caches the result.
+        """
         key = method, whole, self.token
-        if (part := route.parts.get(key)) is None:
+        part = route.parts.get(key)
+        if part is None:
             part = self._find_part(method, whole)
             route.parts.put(key, part)
         return part
 
     def _find_part(self, method: Callable[..., Any], root: Handle) -> Any:
+        """Like `part_with`, but uncached. Raise `ProtocolError` if the registry lacks `method`."""
         if self.token is not None:
             root = root.with_token(self.token)
         select_part = _parts_of(self.registry_type).get(method)
         if select_part is not None:
             return root.part(select_part)
         name = getattr(method, "__qualname__", "")
-        # A server's own authority may run any function on its replica.
-        if self.token is not None and not _has_method(self.registry_type, name):
+        may_run_any_function = self.token is None  # a server's own authority, on its replica
+        if not may_run_any_function and not _has_method(self.registry_type, name):
             raise ProtocolError(
                 f"{self.registry_type.__name__} has no public method {name}, nor a part with it: "
                 f"give `connect` or `open_catalog` the class that has it"
@@ -353,7 +377,8 @@ class Results(AsyncIterator[T], Generic[T]):
                     raise NoServers("this agent or client is closed") from error
                 await trio.sleep(WATCH_RESTART_SECONDS)
             except Denied as error:
-                if (primary := _redirect_to_primary(error, self._servers)) is None:
+                primary = _redirect_to_primary(error, self._servers)
+                if primary is None:
                     raise _translate_denial(error) from error
                 self._servers = primary
                 self._watch = None
@@ -398,14 +423,14 @@ async def _follow(
 
     with trio.move_on_after(FOLLOW_SECONDS):
         await entry.until(is_watching)
-    if not entry.connected:  # a read would only add to the work that the watch waits for
+    if not entry.connected:  # a read now would only add load, and delay the watch further
         raise Unavailable("the watch is waiting for a server")
     if not is_watching():
         with trio.move_on_after(FOLLOW_SECONDS):
             return await fetch()
         raise Unavailable(f"no server has answered within {FOLLOW_SECONDS:.1f} s")
     first = entry.reply
-    assert first is not None, "it is watching"
+    assert first is not None, "`is_watching` implies a reply"
     if first.index == after and options.is_known(first):
         with trio.move_on_after(options.wait):
             await entry.until(lambda: entry.reply is not first or not entry.connected)
@@ -414,7 +439,7 @@ async def _follow(
 
 
 async def _fetch_despite_overload(fetch: Callable[[], Awaitable[T]], deadline: float) -> T:
-    """Read, and ignore `Overloaded` until the deadline. A blocking query has that much time."""
+    """Call `fetch`, and retry after `Overloaded` until the blocking query's deadline."""
     while trio.current_time() < deadline:
         with suppress(Overloaded):
             return await fetch()
@@ -462,9 +487,13 @@ async def _cached_reply(
 
 
 def _timed_out_despite_leader(error: Exception, handle: Any, route: Route) -> bool:
-    """Return true if a replica has timed out although it has a leader, as in a busy process."""
-    is_timeout = type(error) is Unavailable and handle is not route.client
-    return is_timeout and handle.server.leader is not None
+    """Return whether a call to the local replica has timed out although a leader is known.
+
+    That happens when this process is busy, so another attempt is likely to succeed.
+    """
+    is_timeout = type(error) is Unavailable  # its subclasses name other causes
+    is_replica = handle is not route.client
+    return is_timeout and is_replica and handle.server.leader is not None
 
 
 def _redirect_to_primary(error: Exception, servers: Servers) -> Servers | None:
@@ -478,8 +507,9 @@ def _redirect_to_primary(error: Exception, servers: Servers) -> Servers | None:
 async def _translate_error(error: Exception, route: Route, *, writes: bool) -> Exception:
     """Convert an error of `quorum` to the one that a user of the registry gets."""
     if isinstance(error, quorum.Stopped):
-        in_doubt = writes and error.in_doubt
-        return quorum.Indeterminate(error.reason) if in_doubt else NoServers(error.reason)
+        if writes and error.in_doubt:
+            return quorum.Indeterminate(error.reason)
+        return NoServers(error.reason)
     if isinstance(error, Overloaded):
         return copy_of(error)
     if isinstance(error, Unavailable):
@@ -488,12 +518,17 @@ async def _translate_error(error: Exception, route: Route, *, writes: bool) -> E
 
 
 def _raise_if_unknown_method(error: Exception) -> None:
-    """Raise `ProtocolError` if the servers lack a method, so that callers need not catch bugs."""
-    if code_of(error) == ErrorCode.UNKNOWN_METHOD:
-        raise with_code(ProtocolError(str(error)), code_of(error)) from error
+    """Raise `ProtocolError` if `error` says that the servers do not have the method.
+
+    `quorum` reports that as `TypeError` or `ValueError`. Catching those would also hide bugs.
+    """
+    code = code_of(error)
+    if code == ErrorCode.UNKNOWN_METHOD:
+        raise with_code(ProtocolError(str(error)), code) from error
 
 
 def _translate_denial(error: Exception) -> Exception:
+    """Return the registry's own error for a denial, in the class that its error code calls for."""
     code, argument = code_and_argument(error)
     if code == ErrorCode.ACCESS_DISABLED:
         return AccessDisabled(DISABLED)
@@ -503,7 +538,8 @@ def _translate_denial(error: Exception) -> Exception:
 
 
 def _has_method(registry_type: type, qualified_name: str) -> bool:
-    return hasattr(registry_type, qualified_name.rpartition(".")[2])
+    _, _, name = qualified_name.rpartition(".")
+    return hasattr(registry_type, name)
 
 
 @cache
@@ -511,8 +547,9 @@ def _parts_of(registry_type: type) -> dict[object, Callable[[Any], Any]]:
     """Return, for each method of a part of a registry, a function that selects that part."""
     selectors: dict[object, Callable[[Any], Any]] = {}
     for field_name, part_type in get_type_hints(registry_type).items():
-        if not isinstance(part_type, type) or get_origin(part_type) is not None:
-            continue  # a union or a generic alias is no part
+        is_plain_class = isinstance(part_type, type) and get_origin(part_type) is None
+        if not is_plain_class:
+            continue  # a union or a generic alias cannot be a part
         for base in part_type.__mro__:
             if base is not object:
                 methods = filter(callable, vars(base).values())
