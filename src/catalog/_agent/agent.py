@@ -61,7 +61,8 @@ class Agent(Catalog):
         In a rolling restart, stop the next server only when this one is ready.
         """
         await trio.lowlevel.checkpoint()
-        return not self.node.membership.status.why_not_ready()
+        obstacle = self.node.membership.status.why_not_ready()
+        return not obstacle
 
     async def wait_leader(self) -> str:
         """Wait indefinitely for a leader to respond, and return its name."""
@@ -96,10 +97,11 @@ class Agent(Catalog):
 
 
 class _LeadingAgent(Agent):
-    """Calls its own replica with the server's authority, unless it is given a token."""
+    """The agent that an `on_leader` function receives."""
 
     @property
     def _servers(self) -> Servers:
+        """The local replica, with the server's authority, unless a token or data centre is set."""
         if self._token or self._datacenter:
             return super()._servers
         if self.node.server is None:

@@ -69,7 +69,8 @@ def _check_registry(registry: object) -> None:
             f"the registry must be a new object of a subclass of BaseRegistry, such as "
             f"`Registry()`, not {registry!r:.100}"
         )
-    if is_dataclass(registry) and not hasattr(registry, "tokens"):
+    has_base_fields = hasattr(registry, "tokens")
+    if is_dataclass(registry) and not has_base_fields:
         raise ConfigError(
             f"{type(registry).__name__} is a dataclass, which does not initialise the fields of "
             f"its base class: replace `@dataclass` by `@attrs.define`, and "

@@ -36,15 +36,20 @@ PAUSE_SECONDS_MAX: Final = 3600.0
 async def send_coordinates(
     gossip: rumor.Agent, servers: Callable[[], Servers], random: Random
 ) -> None:
-    """Send the coordinate when it has changed, until cancelled. `servers` has the agent's token."""
+    """Send this node's coordinate whenever it has changed enough, until cancelled.
+
+    `servers` returns a handle that uses the agent's current token.
+    """
     last_sent: Coordinate | None = None
-    pause = UPDATE_SECONDS
+    small_move_pause = UPDATE_SECONDS
     small_move_due_at = trio.current_time()
     while True:
-        interval_min = max(UPDATE_SECONDS, len(gossip.members) / RATE_MAX)
-        await trio.sleep(interval_min * random.uniform(0.75, 1.25))
+        interval = max(UPDATE_SECONDS, len(gossip.members) / RATE_MAX)
+        jitter = random.uniform(0.75, 1.25)
+        await trio.sleep(interval * jitter)
         current = Coordinate.of(gossip.name, gossip.coordinate)
-        threshold = MOVED_SECONDS if trio.current_time() >= small_move_due_at else JUMPED_SECONDS
+        is_small_move_due = trio.current_time() >= small_move_due_at
+        threshold = MOVED_SECONDS if is_small_move_due else JUMPED_SECONDS
         if last_sent is None or _distance_moved(last_sent, current) > threshold:
             try:
                 await servers().do(Coordinates.update, (current,))
@@ -53,10 +58,13 @@ async def send_coordinates(
                 log_event(DEBUG, "coordinate_not_sent", text, error=str(error))
             else:
                 last_sent = current
-                small_move_due_at = trio.current_time() + pause
-                pause = min(2 * pause, PAUSE_SECONDS_MAX)
+                small_move_due_at = trio.current_time() + small_move_pause
+                small_move_pause = min(2 * small_move_pause, PAUSE_SECONDS_MAX)
 
 
 def _distance_moved(first: Coordinate, second: Coordinate) -> float:
-    distance = dist(first.vector, second.vector) + abs(first.height - second.height)
-    return distance + abs(first.adjustment - second.adjustment)
+    """Return how far a coordinate has moved, in seconds of round-trip time."""
+    vector_change = dist(first.vector, second.vector)
+    height_change = abs(first.height - second.height)
+    adjustment_change = abs(first.adjustment - second.adjustment)
+    return vector_change + height_change + adjustment_change

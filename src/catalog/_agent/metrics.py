@@ -43,7 +43,7 @@ class AgentCollector(Collector):
             statistics = self._agent.statistics()
         except trio.RunFinishedError:  # an error would hide the registry's other metrics, too
             return
-        yield from _agent_metrics(self._agent.name, statistics)
+        yield from _gauge_families(self._agent.name, _gauges_of(statistics))
         yield from families(self._agent.name, statistics.gossip, prefix="catalog_")
         if statistics.gossip_wan is not None:
             yield from families(self._agent.name, statistics.gossip_wan, prefix="catalog_wan_")
@@ -65,7 +65,8 @@ def exposition(agent: Monitored) -> str:
         return generate_latest(registry).decode()
 
 
-def _agent_metrics(name: str, statistics: NodeStatistics) -> Iterator[Metric]:
+def _gauges_of(statistics: NodeStatistics) -> list[Gauge]:
+    """Return the gauges of an agent's components, followed by those of the agent itself."""
     gauges = [
         *statistics.gauges,
         Gauge(
@@ -76,11 +77,17 @@ def _agent_metrics(name: str, statistics: NodeStatistics) -> Iterator[Metric]:
     if statistics.replica_age is not None:
         help_text = "Seconds since this replica was known to have everything."
         gauges.append(Gauge("replica_age_seconds", help_text, statistics.replica_age))
+    return gauges
+
+
+def _gauge_families(agent_name: str, gauges: list[Gauge]) -> Iterator[Metric]:
+    """Group gauges by name into Prometheus metric families, labelled with the agent's name."""
     by_name: dict[str, GaugeMetricFamily] = {}
     for gauge in gauges:
         if gauge.name not in by_name:
             by_name[gauge.name] = GaugeMetricFamily(
                 f"catalog_{gauge.name}", gauge.description, labels=(*LABELS, *gauge.labels)
             )
-        by_name[gauge.name].add_metric((name, *gauge.labels.values()), gauge.value)
+        label_values = (agent_name, *gauge.labels.values())
+        by_name[gauge.name].add_metric(label_values, gauge.value)
     yield from by_name.values()

@@ -64,9 +64,10 @@ async def open_catalog(
     check_protection(config)
     config = with_node_id(config)
     tls = config.load_tls()
+    renewable_tls = None if isinstance(tls, SecretTls) else tls  # a secret needs no renewal
     options = NodeOptions(
         on_leader=[for_node(work) for work in on_leader],
-        tls=None if isinstance(tls, SecretTls) else tls,
+        tls=renewable_tls,
         wall_clock=time.time,
     )
     registry = Registry() if registry is None else registry

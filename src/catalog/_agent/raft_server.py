@@ -92,7 +92,7 @@ class RunningServer:
 
     @property
     def recent_lag(self) -> float:
-        """The seconds for which the server has been behind; 0 unless it is, or was a moment ago."""
+        """For how many seconds the server has been behind, or 0 if it was not behind recently."""
         is_recent = trio.current_time() < self._last_behind_at + BEHIND_SECONDS
         return self._last_behind_at - self._fell_behind_at if is_recent else 0.0
 
@@ -107,7 +107,7 @@ class RunningServer:
         return self.why_not_serving()
 
     def why_not_serving(self) -> str:
-        """Return why users cannot call this server yet; empty if they can."""
+        """Return why users cannot call this server yet, or an empty string if they can."""
         return "" if self.is_serving else "this server is still turning on access control"
 
     async def serve_client(self, stream: trio.abc.Stream) -> None:
@@ -122,7 +122,8 @@ class RunningServer:
             finally:
                 ended.set()
 
-        if self.nursery.cancel_scope.cancel_called:
+        is_server_stopping = self.nursery.cancel_scope.cancel_called
+        if is_server_stopping:
             return
         self.nursery.start_soon(serve)  # in the server's nursery, so that it stops with the server
         try:
@@ -157,15 +158,20 @@ class RunningServer:
 
     async def _monitor_lag(self) -> None:
         """Keep `age` and `is_behind` up to date, until cancelled."""
-        limit = max(BEHIND_SECONDS, BEHIND_ELECTION_TIMEOUTS * self._config.raft.election_timeout)
+        election_seconds = BEHIND_ELECTION_TIMEOUTS * self._config.raft.election_timeout
+        lag_max = max(BEHIND_SECONDS, election_seconds)
         # Counting begins before the limit, so that a steadily growing lag is reported on time.
-        counted_lag = limit - LAG_CHECKS_MIN * LAG_CHECK_SECONDS
+        counting_threshold = lag_max - LAG_CHECKS_MIN * LAG_CHECK_SECONDS
         lagging_checks = 0
         while True:
             is_usable = await self._probe_replica()
-            lag = min(self.age, trio.current_time() - self._started_at)
-            is_late = lag >= limit and lagging_checks >= LAG_CHECKS_MIN
-            lagging_checks = lagging_checks + 1 if lag >= counted_lag else 0
+            uptime = trio.current_time() - self._started_at
+            lag = min(self.age, uptime)
+            is_late = lag >= lag_max and lagging_checks >= LAG_CHECKS_MIN
+            if lag >= counting_threshold:
+                lagging_checks += 1
+            else:
+                lagging_checks = 0
             if is_late or not is_usable:
                 self._mark_behind()
             else:
@@ -210,7 +216,8 @@ class _ReplicaRoute(Route):
     def __init__(
         self, nursery: trio.Nursery, replica: quorum.Replica[Any], outage: Callable[[], str]
     ) -> None:
-        super().__init__(nursery, quorum.connect, trio.lowlevel.checkpoint)
+        # This route never opens a client, and has no other server to ask for a diagnosis.
+        super().__init__(nursery, connect=quorum.connect, diagnose=trio.lowlevel.checkpoint)
         self._replica = replica
         self._describe_outage = outage
 
@@ -234,4 +241,6 @@ async def _run_logging_errors(work: Callable[[], Awaitable[float | None]]) -> fl
         text = "the leader's work failed, and is repeated in %(seconds)g s"
         log_event(ERROR, "work_raised", text, seconds=FAULT_SECONDS, exc_info=True)
         return FAULT_SECONDS
-    return inf if seconds is None else max(0.0, seconds)
+    if seconds is None:
+        return inf  # only a change triggers the next run
+    return max(0.0, seconds)

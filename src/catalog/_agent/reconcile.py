@@ -56,7 +56,8 @@ def node_of(agent: KnownAgent) -> Node:
     host, _ = agent.address
     bracketed_host, _, _ = metadata.wan.rpartition(":")
     wan_host = bracketed_host.strip("[]")
-    tagged_addresses = {} if wan_host in ("", host) else {"wan": wan_host}
+    has_separate_wan_host = bool(wan_host) and wan_host != host
+    tagged_addresses = {"wan": wan_host} if has_separate_wan_host else {}
     return Node(
         agent.name,
         host,
@@ -93,19 +94,21 @@ def reconcile(
     for name in sorted(nodes.keys() | members.keys()):
         view = nodes.get(name)
         member = members.get(name)
-        if member is not None and (member.health.alive or name == leader):
+        is_leader = name == leader
+        if member is not None and (member.health.alive or is_leader):
             if view is None or not _is_in_sync(view, member):
                 for_alive.append((Services.register_agent, member.node, member.service))
-        elif view is not None and name != leader:
+        elif view is not None and not is_leader:
             for_departed += _reconcile_departed(name, view, member)
     return for_departed, for_alive
 
 
 def _reconcile_departed(name: str, view: NodeView, member: MemberView | None) -> list[Operation]:
     """Return the operation, if any, for a registered node that gossip does not consider alive."""
-    if member is None:
-        return [] if is_external(view) else [(Services.deregister_node, name)]
-    if member.health is not MemberHealth.FAILED:
+    if member is None and is_external(view):
+        return []
+    is_gone_for_good = member is None or member.health is not MemberHealth.FAILED
+    if is_gone_for_good:
         return [(Services.deregister_node, name)]
     if view.health != FAILED:
         return [(Services.set_node_health, name, FAILED.status, FAILED.output)]

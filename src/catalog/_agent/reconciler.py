@@ -66,11 +66,12 @@ class Reconciler:
     async def note_restore(self) -> None:
         """After a restore, distrust the backup's node health, and tell the agents to resync."""
         self._is_restored = True
+        record = str(self._raft.applied_index).encode()  # differs for each restore
         with suppress(rumor.AgentClosed):  # the agents still resync periodically
-            await self._gossip.publish(RESTORED_RECORD_KEY, str(self._raft.applied_index).encode())
+            await self._gossip.publish(RESTORED_RECORD_KEY, record)
 
     async def reconcile(self) -> float:
-        """Write what differs; return the seconds until the next comparison."""
+        """Update the catalog from gossip, and return the seconds until the next comparison."""
         nodes = await self._nodes()
         if not self._is_restored and self._was_recovered_since_start():
             await self.note_restore()
@@ -78,8 +79,10 @@ class Reconciler:
         if not self._knows_all_members():
             self._spare_unknown_nodes(nodes, members)
         for name in sorted(nodes.keys() - members.keys()):
-            if not is_external(nodes[name]) and await self._has_long_session(name):
-                members[name] = MemberView(nodes[name].node, MemberHealth.FAILED)
+            view = nodes[name]
+            if not is_external(view) and await self._has_long_session(name):
+                # Report the node as failed, so that it is not deregistered with its sessions.
+                members[name] = MemberView(view.node, MemberHealth.FAILED)
         for operations in reconcile(nodes, members, leader=self._gossip.name):
             for start in range(0, len(operations), WRITES_MAX):
                 await self._write_all(operations[start : start + WRITES_MAX])
@@ -88,7 +91,8 @@ class Reconciler:
     def _was_recovered_since_start(self) -> bool:
         """Return whether the cluster was recovered while this server ran, or as it started."""
         _, recovery_index = split_id(self._raft.statistics().cluster_id)
-        return recovery_index > 0 and recovery_index >= self._start_index
+        was_ever_recovered = recovery_index > 0
+        return was_ever_recovered and recovery_index >= self._start_index
 
     def _spare_unknown_nodes(
         self, nodes: dict[str, NodeView], members: dict[str, MemberView]
@@ -107,32 +111,33 @@ class Reconciler:
     async def _has_long_session(self, node: str) -> bool:
         """Return whether deregistering a node could free a lock that its holder still relies on.
 
-        Gossip forgets a partitioned node when the servers restart, which a long TTL outlasts.
+        Gossip forgets a partitioned node when the servers restart. If a session depends only on a
+        TTL that exceeds its lock delay, its holder may not have noticed the partition by then.
         """
         if not self._has_sessions:
             return False
-        sessions = (await self._servers.read(Sessions.all, node)).value
+        reply = await self._servers.read(Sessions.all, node)
         return any(
             session.ttl is not None and session.ttl > session.lock_delay
-            for session in sessions
+            for session in reply.value
             if not session.node_checks
         )
 
     async def _nodes(self) -> dict[str, NodeView]:
         """Return the nodes, with only the instances of the `SERVERS` service."""
-        views = (await self._servers.read(Services.nodes, instances=False)).value
-        nodes = {view.node.name: view for view in views}
-        servers = (await self._servers.read(Services.lookup, SERVERS)).value
-        for instance in servers.instances:
+        nodes_reply = await self._servers.read(Services.nodes, instances=False)
+        nodes = {view.node.name: view for view in nodes_reply.value}
+        servers_reply = await self._servers.read(Services.lookup, SERVERS)
+        for instance in servers_reply.value.instances:
             name = instance.node.name
             if (view := nodes.get(name)) is not None:
                 nodes[name] = evolve_unchecked(view, instances=(*view.instances, instance))
         return nodes
 
-    def _members(self, nodes: Iterable[str]) -> dict[str, MemberView]:
+    def _members(self, node_names: Iterable[str]) -> dict[str, MemberView]:
         """Return the members, except those that have left and whose node is already removed."""
         members = {}
-        for name in sorted({*self._agents.present, *nodes}):
+        for name in sorted({*self._agents.present, *node_names}):
             agent = self._agents.known.get(name)
             if agent is None or self._agents.is_foreign(agent):
                 continue

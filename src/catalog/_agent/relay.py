@@ -102,7 +102,10 @@ class Relay:
     async def begin(
         self, caller: Caller, service: Service, datacenter: str, holder: Holder
     ) -> Receipt | None:
-        """Write a block's first claim; see `KeptServices.begin`. `None` means nothing was done."""
+        """Register a program's instance; see `KeptServices.begin`.
+
+        Return `None` if nothing was written, so that the program must send the command itself.
+        """
         if not is_standard(self._kept_services, KeptServices.register):
             return None
         receipt: Receipt | None = await self._write_now(
@@ -114,11 +117,13 @@ class Relay:
     async def report(
         self, caller: Caller, key: str, report: Report, owner: str, written_at: int
     ) -> bool:
-        """Write a block's new status at once; return false if nothing was done."""
+        """Write an instance's new status without waiting for a tick; return whether that worked."""
         if not is_standard(self._kept_services, KeptServices.heartbeat):
             return False
-        arguments = key, report, owner, written_at
-        return bool(await self._write_now(caller, KeptServices.heartbeat, *arguments))
+        result = await self._write_now(
+            caller, KeptServices.heartbeat, key, report, owner, written_at
+        )
+        return bool(result)
 
     @answers(protocol.Relay.renew)
     async def renew(
@@ -129,18 +134,20 @@ class Relay:
         Return for each claim, and for each hold, whether it was renewed.
         """
         count = len(claims) + len(holders)
-        if count > RENEWALS_MAX or self._pending_renewals + count > PENDING_RENEWALS_MAX:
+        is_overloaded = self._pending_renewals + count > PENDING_RENEWALS_MAX
+        if count > RENEWALS_MAX or is_overloaded:
             return [False] * len(claims), [False] * len(holders)
         if not is_standard(self._kept_services, KeptServices.heartbeat):
-            _, renewed = await self._fold(caller.token, [], holders, max_delay)
-            return [False] * len(claims), renewed
+            # Folding the claims would bypass the application's own `heartbeat`.
+            _, renewed_holders = await self._fold(caller.token, [], holders, max_delay)
+            return [False] * len(claims), renewed_holders
         return await self._fold(caller.token, claims, holders, max_delay)
 
     async def run(self) -> None:
         """Write the folds of each tick, until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
-                with self._timer:
+                with self._timer:  # `_set_timer` moves the deadline to the next tick
                     await trio.sleep_forever()
                 nursery.start_soon(self._write_tick, self._folds)
                 self._folds = []
@@ -180,14 +187,17 @@ class Relay:
     def _schedule_tick(self, max_delay: float) -> None:
         """Make the next tick due at its regular time, but within `max_delay` seconds."""
         now = trio.current_time()
-        due_at = min(self._last_tick_at + TICK_SECONDS, now + max_delay)
+        regular_tick_at = self._last_tick_at + TICK_SECONDS
+        due_at = min(regular_tick_at, now + max_delay)
         if due_at < self._due_at:
             self._due_at = max(due_at, now)
             self._set_timer()
 
     def _set_timer(self) -> None:
-        """Wait up to a tick longer for the previous folds, so a slow cluster gets fewer entries."""
-        self._timer.deadline = self._due_at + (TICK_SECONDS if self._ticks_in_flight else 0.0)
+        """Set the deadline at which `run` starts the next tick."""
+        # Wait longer while earlier folds are being written, so a slow cluster gets fewer entries.
+        delay = TICK_SECONDS if self._ticks_in_flight else 0.0
+        self._timer.deadline = self._due_at + delay
 
     async def _write_tick(self, folds: list[_Fold]) -> None:
         """Write the folds concurrently, so that they share a log entry."""
@@ -212,8 +222,11 @@ class Relay:
                 renewed = await self._try_command(fold.token, batch.command, batch.items)
             except (Unavailable, Indeterminate) as error:
                 fold.error = error
-            else:
-                batch.renewed = list(renewed or [False] * len(batch.items))
+                return
+            if renewed:
+                batch.renewed = list(renewed)
+            else:  # the command was rejected as a whole
+                batch.renewed = [False] * len(batch.items)
 
         async with trio.open_nursery() as nursery:
             for batch in (fold.claims, fold.holders):
@@ -230,7 +243,7 @@ class Relay:
             return await self._try_command(caller.token, command, *args)
 
     async def _try_command(self, token: str, command: Callable[..., Any], *args: object) -> Any:
-        """Return a command's result, or `None` if it was denied, refused or is too new."""
+        """Apply a command and return its result, or `None` if the servers reject the command."""
         try:
             return await self._servers.with_token(token).do(command, *args)
         except (Unavailable, Indeterminate):
@@ -242,8 +255,8 @@ class Relay:
     async def _while_usable(self) -> AsyncIterator[None]:
         """Fail a write before its timeout if this server falls behind, so the program can move on.
 
-        A write that begins at a server which is behind goes to the others; see `HomeRoute`. That
-        can succeed only if this server has a leader. A cluster that is merely slow fails nothing.
+        If this server is already behind, `HomeRoute` sends the write to another server. Such a
+        write is aborted only if this server has no leader. Slowness alone never aborts a write.
         """
 
         async def watch(server: RunningServer, *, was_behind: bool) -> None:

@@ -70,7 +70,9 @@ class AgentTokens:
 
     def get(self, purpose: AgentToken) -> str:
         """Return the token for exactly this purpose, without fallbacks; empty if there is none."""
-        return self._saved_tokens.get(purpose.value) or self._configured_tokens.get(purpose, "")
+        if saved_token := self._saved_tokens.get(purpose.value):
+            return saved_token
+        return self._configured_tokens.get(purpose, "")
 
     @property
     def default(self) -> str:
@@ -95,7 +97,10 @@ class AgentTokens:
     @offered()
     @needs(Need("agent", WRITE))
     async def set(self, _caller: Caller, purpose: AgentToken, secret: str) -> None:
-        """Set and save a token, or clear it with "". Raises `QuorumError` if saving fails."""
+        """Set and save a token. An empty secret restores the token from the configuration.
+
+        Raises `QuorumError` if saving fails.
+        """
         if not self.is_enabled():
             raise AccessDisabled(DISABLED)
         AccessConfig(agent=secret)  # raises if the secret would be invalid as a setting

@@ -22,6 +22,8 @@ from quorumkit._tasks.outage import Outage
 
 LINES_MAX: Final = 10_000
 """The maximum number of lines queued for writing."""
+OWNER_ONLY: Final = 0o600
+"""The permissions of the log's files."""
 
 
 class AuditFileHandler(RotatingFileHandler):
@@ -34,15 +36,17 @@ class AuditFileHandler(RotatingFileHandler):
         """Why the last record could not be written."""
 
     def _open(self) -> TextIOWrapper:
-        if not (path := Path(self.baseFilename)).exists():
-            path.touch(0o600)
-        elif path.is_file() and path.stat().st_mode & stat.S_IROTH:  # as 0.9 created it
+        """Open the file, and keep other users from reading it."""
+        path = Path(self.baseFilename)
+        if not path.exists():
+            path.touch(OWNER_ONLY)
+        elif _is_world_readable_file(path):  # as 0.9 created it
             with suppress(PermissionError):  # it belongs to another account
-                path.chmod(0o600)
+                path.chmod(OWNER_ONLY)
         return super()._open()
 
     def emit(self, record: logging.LogRecord) -> None:
-        """See `logging.Handler`."""
+        """Write a record, and log when writing starts to fail or works again."""
         self._error = None
         super().emit(record)  # calls `handleError` instead of raising
         if self._error is None:
@@ -56,6 +60,10 @@ class AuditFileHandler(RotatingFileHandler):
     def handleError(self, _record: logging.LogRecord) -> None:  # noqa: N802
         """Note a failure; `logging` calls this in an `except` clause."""
         self._error = repr(sys.exception())
+
+
+def _is_world_readable_file(path: Path) -> bool:
+    return path.is_file() and bool(path.stat().st_mode & stat.S_IROTH)
 
 
 @contextmanager

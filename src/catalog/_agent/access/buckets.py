@@ -25,6 +25,7 @@ from catalog._registry.indexes import index_of
 
 BUCKETS: Final = 256
 """The number of buckets for each table. It is part of the protocol between data centres."""
+DIGEST_BYTES: Final = 16
 
 Bucket: TypeAlias = tuple[str, int]
 """A field of `AccessRows`, and a number below `BUCKETS`."""
@@ -58,15 +59,14 @@ class Comparer:
         return self._digests_of(_split(registry))
 
     def difference(self, registry: BaseRegistry, theirs: Digests) -> Reply[Difference]:
-        """Return what the primary has in the buckets that do not match a secondary's digests."""
+        """Return the primary's rows in the buckets that do not match a secondary's digests."""
         by_bucket = _split(registry)
         ours = self._digests_of(by_bucket)
         buckets = sorted(
             bucket for bucket in {*ours, *theirs} if ours.get(bucket) != theirs.get(bucket)
         )
-        return Reply(
-            Difference(tuple(buckets), _join(by_bucket, buckets)), last_change(registry).index
-        )
+        difference = Difference(tuple(buckets), _join(by_bucket, buckets))
+        return Reply(difference, last_change(registry).index)
 
     def _digests_of(self, by_bucket: Mapping[Bucket, Rows]) -> Digests:
         """Return each bucket's digest, hashing only the buckets that have changed."""
@@ -81,12 +81,13 @@ class Comparer:
 
 
 def last_change(_registry: BaseRegistry) -> Reply[None]:
-    """Return only the index of `Tokens.export`, for a blocking query."""
-    return Reply(None, max(index_of(f"acl/{table}") for table in fields_dict(AccessRows)))
+    """Return the index of the last change to a token, policy or role, for a blocking query."""
+    index = max(index_of(f"acl/{table}") for table in fields_dict(AccessRows))
+    return Reply(None, index)
 
 
 def rows_in(registry: BaseRegistry, buckets: Iterable[Bucket]) -> AccessRows:
-    """Return the part of `Tokens.export` that is in these buckets."""
+    """Return the replicated tokens, policies and roles in these buckets, without secrets."""
     return _join(_split(registry), buckets)
 
 
@@ -101,7 +102,8 @@ def _split(registry: BaseRegistry) -> dict[Bucket, Rows]:
     }
     for table, rows in tables.items():
         for key, row in rows.items():
-            by_bucket[table, crc32(key.encode()) % BUCKETS][key] = row
+            number = crc32(key.encode()) % BUCKETS
+            by_bucket[table, number][key] = row
     return by_bucket
 
 
@@ -115,8 +117,9 @@ def _join(by_bucket: Mapping[Bucket, Rows], buckets: Iterable[Bucket]) -> Access
 
 
 def _digest_of(rows: Rows) -> bytes:
-    """Hash all fields but the secret, which a copy lacks."""
-    row_type = type(next(iter(rows.values())))
-    values_of = attrgetter(*(name for name in fields_dict(row_type) if name != "secret"))
+    """Hash the rows of a non-empty bucket. Secrets are omitted, because a secondary lacks them."""
+    first_row = next(iter(rows.values()))
+    field_names = [name for name in fields_dict(type(first_row)) if name != "secret"]
+    values_of = attrgetter(*field_names)
     content = [(key, values_of(row)) for key, row in rows.items()]
-    return blake2b(ascii(content).encode(), digest_size=16).digest()
+    return blake2b(ascii(content).encode(), digest_size=DIGEST_BYTES).digest()

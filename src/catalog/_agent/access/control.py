@@ -23,7 +23,12 @@ import trio
 
 from catalog._agent.access.agent_tokens import AgentToken, AgentTokens
 from catalog._agent.access.enforcement import EnforcementFollower, denies_by_default
-from catalog._agent.access.known_tokens import KnownTokens, SavedTokens
+from catalog._agent.access.known_tokens import (
+    ANONYMOUS_SECRET,
+    HOME_DATACENTER,
+    KnownTokens,
+    SavedTokens,
+)
 from catalog._calls.servers import Servers
 from catalog._cluster.callers import READ, WRITE, Caller, Need
 from catalog._cluster.membership import Membership
@@ -88,13 +93,15 @@ class AccessControl:
 
     @property
     def _report_only(self) -> bool:
+        """True if the cluster is known to only log the calls that its rules would deny."""
         return self.enforcement.value.report_only and not self.enforcement.is_in_doubt
 
     def allows_gossip(self, service: str) -> bool:
         """Return whether a service of this name may use gossip replication."""
         mode = self.enforcement.value
-        # Report-only mode must not disturb an agent that has yet to get its `[acl]` table.
-        is_restricted = mode.enabled and (self._acl.enabled or not mode.report_only)
+        # Report-only mode must not disturb an agent whose settings do not enable `[acl]` yet.
+        is_exempt = mode.report_only and not self._acl.enabled
+        is_restricted = mode.enabled and not is_exempt
         patterns = self.enforcement.gossip_services
         acl = evolve_unchecked(self._acl, enabled=is_restricted, gossip_services=patterns)
         return acl.allows_gossip(service)
@@ -102,12 +109,13 @@ class AccessControl:
     async def may_register(self, service: str, token: str) -> bool:
         """Return whether a token may register a service; raise `Unavailable` if that is unknown."""
         try:
-            return (await self.caller(token)).may(Need("service", WRITE, service))
+            caller = await self.caller(token)
         except TokenNotFound:
             return False
+        return caller.may(Need("service", WRITE, service))
 
     async def run(self) -> None:
-        """Follow the cluster, save the known tokens, and fetch those that an outage will need."""
+        """Follow the cluster's mode until cancelled. A client agent also prepares for outages."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.enforcement.run)
             if self._saved_tokens is not None:
@@ -119,7 +127,8 @@ class AccessControl:
         await self.enforcement.wait_needed()
         while True:
             if self.enforcement.value.enabled and self.enforcement.gossip_services:
-                for secret in dict.fromkeys((self.tokens.dns, self.tokens.default)):
+                distinct_secrets = dict.fromkeys((self.tokens.dns, self.tokens.default))
+                for secret in distinct_secrets:
                     with suppress(QuorumError):
                         await self._token_cache.find(secret)
             await trio.sleep(PREFETCH_INTERVAL_SECONDS)
@@ -129,10 +138,14 @@ class AccessControl:
         if not await self._is_enabled_for(token):
             return Caller(token, self._name)  # the servers may still check its token
         request = Request("a use of a token", host=CALLER_ADDRESS.get())
-        return self._checked_caller(request, token, await self._resolve_token(request, token))
+        bearer = await self._resolve_token(request, token)
+        return self._checked_caller(request, token, bearer)
 
     def on_change(self, token: str, changed: Callable[[], None]) -> AbstractContextManager[None]:
-        """Report each change to the caller's token until the block exits. Use within a call."""
+        """Call `changed` whenever a token changes, until the block exits.
+
+        Use this only while answering a call with that token, because other tokens are not watched.
+        """
         return self._token_cache.listening(token, lambda _: changed())
 
     def may_share(self) -> bool:
@@ -142,15 +155,16 @@ class AccessControl:
         `_allows`, which may read a clock.
         """
         is_logged = self._authorizer.is_audited or self.enforcement.value.report_only
-        return not (is_logged or self._has_own_check or self.enforcement.is_in_doubt)
+        must_check_each_call = is_logged or self._has_own_check or self.enforcement.is_in_doubt
+        return not must_check_each_call
 
     def reuse_key(self, token: str) -> Hashable | None:
-        """Return a value that stays equal while this server's state and a token's rights do.
+        """Return a value that changes whenever the local replica or a token's permissions change.
 
         Return None if each call must be checked, for example because the token may be invalid.
         """
         mode = self.enforcement.value
-        version = self._servers.routes("").local_version()
+        version = self._servers.routes(HOME_DATACENTER).local_version()
         if version is None or not self.may_share():
             return None
         if mode.enabled and not self._token_cache.is_valid_at(version, token):
@@ -163,7 +177,7 @@ class AccessControl:
         needs: Callable[[], list[Need]],
         run: Callable[[Caller], Awaitable[T]],
     ) -> T:
-        """Run a call if its token has what it needs, and return what that token may read."""
+        """Authorize and run a call, and remove from its result what the caller may not read."""
         while True:  # `_restart_reads` cancels the scope to begin again
             with trio.CancelScope() as scope:
                 self._in_flight[scope] = call, needs
@@ -173,7 +187,7 @@ class AccessControl:
                     del self._in_flight[scope]
 
     def _restart_reads(self) -> None:
-        """Apply a new mode to the reads that wait, which may otherwise take minutes."""
+        """Restart the reads in progress after a change of mode, since they may wait for minutes."""
         for scope, (call, needs) in self._in_flight.items():
             with suppress(QuorumError, ValueError):  # the subject of the call may be gone
                 if not _is_write(call, needs()):
@@ -185,14 +199,15 @@ class AccessControl:
         needs: Callable[[], list[Need]],
         run: Callable[[Caller], Awaitable[T]],
     ) -> T:
-        """Perform the steps in the module's docstring once."""
+        """Make one attempt at `answer`, which may be cancelled if the mode changes."""
         if not await self._is_enabled_for(call.token):
             return await run(Caller(call.token, self._name))
         request = Request(call.offer.name, call.arguments, CALLER_ADDRESS.get())
         bearer = await self._resolve_token(request, call.token)
         caller = self._checked_caller(request, call.token, bearer)
         required = needs()
-        if caller.missing(required) and not self._report_only:  # it may just have been granted
+        if caller.missing(required) and not self._report_only:
+            # The cache may still lack a permission that was just granted.
             bearer = await self._resolve_token(request, call.token, fresh=True)
             caller.permissions = permissions_of(bearer)
             required = needs()
@@ -225,14 +240,18 @@ class AccessControl:
     ) -> T:
         """Run a read, which may wait for a change, until it loses its token or a permission."""
 
-        def on_access_change(changed: Bearer | None) -> None:
-            if changed is not None:
-                caller.permissions = permissions_of(changed)
-            if changed is None or caller.missing(required):
+        def on_access_change(new_bearer: Bearer | None) -> None:
+            if new_bearer is None:  # the token no longer exists
+                scope.cancel()
+                return
+            caller.permissions = permissions_of(new_bearer)
+            if caller.missing(required):
                 scope.cancel()
 
-        seconds = inf if bearer.expires is None else bearer.expires - self._authorizer.wall_clock()
-        scope = trio.move_on_after(max(0.0, seconds))
+        lifetime = inf
+        if bearer.expires is not None:
+            lifetime = max(0.0, bearer.expires - self._authorizer.wall_clock())
+        scope = trio.move_on_after(lifetime)
         with scope, self._token_cache.listening(caller.token, on_access_change):
             return await run(caller)
         caller.require(*required)  # raises if the read was cancelled for a lost permission
@@ -241,7 +260,7 @@ class AccessControl:
     async def _is_enabled_for(self, secret: str) -> bool:
         """Return whether tokens are checked; raise `Unavailable` if the agent cannot find out."""
         if self.enforcement.is_in_doubt:
-            if self._is_recovery_token(secret):
+            if self._is_recovery_token(secret):  # it must work even if no server answers
                 return True
             await self.enforcement.confirm()
         return self.enforcement.value.enabled
@@ -260,7 +279,7 @@ class AccessControl:
             self._authorizer.note_unknown(request, report_only=self._report_only)
             if not self._report_only:
                 raise
-            bearer = await self._token_cache.find("")
+            bearer = await self._token_cache.find(ANONYMOUS_SECRET)
         except AccessDisabled:  # it may have been turned off during this call
             if await self.enforcement.is_enabled_now():
                 raise

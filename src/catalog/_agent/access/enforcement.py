@@ -75,15 +75,19 @@ class EnforcementFollower:
         self._replica_has_mode = False
 
     def _load_files(self) -> None:
-        with suppress(StartError):  # without the file, the agent asks before it answers
+        """Load the saved mode, and the saved gossip services unless the settings name some."""
+        with suppress(StartError):  # if a file is damaged, the agent asks the servers instead
             self._saved_value = self._file.load()
-            if not self.gossip_services and (saved := self._gossip_file.load()):
+            if self.gossip_services:
+                return
+            if saved := self._gossip_file.load():
                 self.gossip_services = saved.patterns
 
     @property
     def is_in_doubt(self) -> bool:
         """True if `value` is only a guess, in a cluster that may have access control."""
-        if self._is_confirmed or (self._saved_value is not None and self._saved_value.enabled):
+        was_saved_as_enabled = self._saved_value is not None and self._saved_value.enabled
+        if self._is_confirmed or was_saved_as_enabled:
             return False
         return self.value.enabled or self._replica_has_mode or self._agents.advertise_access_control
 
@@ -103,7 +107,7 @@ class EnforcementFollower:
         self._agents.wake()
 
     async def confirm(self) -> None:
-        """Ask the servers, unless they have answered before; raise `Unavailable` if none does."""
+        """Fetch the mode unless it is confirmed; raise `Unavailable` if no server answers."""
         if self._is_confirmed:
             return
         value = await self._fetch_enforcement()
@@ -130,7 +134,7 @@ class EnforcementFollower:
             await self._agents.wait_change()
 
     async def run(self) -> None:
-        """Follow the servers until cancelled."""
+        """Watch the cluster's mode and its list of gossip services, until cancelled."""
         await self.wait_needed()
         async with trio.open_nursery() as nursery:
             if not self._config.acl.gossip_services:
@@ -138,7 +142,7 @@ class EnforcementFollower:
             await self._keep_following(self._follow_enforcement)
 
     def reconfigure(self, acl: AccessConfig) -> str:
-        """Record reloaded settings. Return how they disagree with the cluster, or else ""."""
+        """Record reloaded settings. Return a warning if the cluster's mode differs, else `""`."""
         self.configured = configured_enforcement(acl, self._config.datacenter)
         return self._warn_of_disagreement()
 
@@ -155,11 +159,15 @@ class EnforcementFollower:
             await self._adopt_and_save(value)
 
     async def _fetch_gossip_services(self, mode: Enforcement) -> None:
-        """Get the list before adopting a mode, which would hide all gossip services without it."""
+        """Fetch the servers' list of gossip services, if `mode` needs one and this agent has none.
+
+        Call this before adopting the mode, or all gossip services would be hidden for a moment.
+        """
         if mode.enabled and not self.gossip_services:
             with suppress(QuorumError):
                 patterns, _ = await self.servers.read_stale_with_age(Tokens.gossip_services)
-                self._adopt_gossip_services(self.gossip_services or patterns)
+                if not self.gossip_services:  # the watch may have delivered a newer list meanwhile
+                    self._adopt_gossip_services(patterns)
 
     async def _follow_gossip_services(self) -> None:
         async for patterns in self.servers.watch(Tokens.gossip_services):
@@ -177,12 +185,16 @@ class EnforcementFollower:
             callback()
 
     async def _fetch_enforcement(self) -> Enforcement:
+        """Read the cluster's mode, without a leader if possible."""
         enforcement, age = await self.servers.read_stale_with_age(Tokens.enforcement)
         # A server that has not caught up since its start may have a value from long ago.
         has_caught_up = age < inf
-        return enforcement if has_caught_up else await self.servers.read(Tokens.enforcement)
+        if has_caught_up:
+            return enforcement
+        return await self.servers.read(Tokens.enforcement)
 
     def _adopt(self, value: Enforcement) -> None:
+        """Enforce a mode that came from the servers. If it is new, log it and run the callbacks."""
         if self._is_confirmed and value == self.value:
             return
         self.value = value
@@ -194,8 +206,10 @@ class EnforcementFollower:
     async def _adopt_and_save(self, value: Enforcement) -> None:
         """Adopt a value, save it, and advertise it."""
         self._adopt(value)
-        if value != self._saved_value and await self._file.try_to_save(value):
-            self._saved_value = value
+        if value != self._saved_value:
+            is_saved = await self._file.try_to_save(value)
+            if is_saved:
+                self._saved_value = value
         await self._advertise()
 
     async def _advertise(self) -> None:
@@ -204,9 +218,10 @@ class EnforcementFollower:
         me = self._agents.me
         enabled = self.value.enabled
         if me.alive and me.metadata.access_control != enabled:
+            metadata = evolve(me.metadata, access_control=enabled)
             # The setting `meta` of a client agent may leave no room for the hint.
             with suppress(rumor.AgentClosed, rumor.TooLarge):
-                await self._gossip.set_meta(evolve(me.metadata, access_control=enabled).to_meta())
+                await self._gossip.set_meta(metadata.to_meta())
 
     def _warn_of_disagreement(self) -> str:
         """Log and return how the settings disagree with the cluster; empty if they agree."""

@@ -36,6 +36,10 @@ BACKOFF_SECONDS: Final = 3.0
 """After the servers time out, calls with a known token do not wait for them for this long."""
 SAVE_SECONDS: Final = 0.25
 """The pause after each write of the file, so that changes share the next one."""
+ANONYMOUS_SECRET: Final = ""
+"""The secret of a caller that presents no token."""
+HOME_DATACENTER: Final = ""
+"""The name by which `Servers.routes` knows the agent's own data centre."""
 
 
 @define(eq=False)
@@ -72,7 +76,7 @@ class KnownTokens:
         self._backoff_until = -inf
 
     async def find(self, secret: str, *, fresh: bool = False) -> Bearer:
-        """Return the bearer of a token; with `fresh`, try to see all earlier changes of it.
+        """Return a token's bearer. With `fresh`, bypass the cache unless no leader answers.
 
         Raises:
             TokenNotFound: there is no such token.
@@ -99,7 +103,10 @@ class KnownTokens:
 
     @contextmanager
     def listening(self, secret: str, changed: Callable[[Bearer | None], None]) -> Iterator[None]:
-        """During the block, report each change to a just-resolved token; `None` if it is gone."""
+        """Call `changed` with a token's new bearer, or `None` on deletion, until the block exits.
+
+        Nothing is reported unless the token is being watched, so call `find` first.
+        """
         watched = self._watched_tokens.get(secret)
         listeners = {} if watched is None else watched.listeners
         listeners[changed] = None
@@ -109,7 +116,10 @@ class KnownTokens:
             del listeners[changed]
 
     def _local_version(self) -> Hashable | None:
-        return self._servers.routes("").local_version() if self._is_server else None
+        """Return the local replica's `Route.local_version`, or `None` on a client agent."""
+        if not self._is_server:
+            return None
+        return self._servers.routes(HOME_DATACENTER).local_version()
 
     def _cached_bearer(self, watched: _WatchedToken) -> Bearer | None:
         """Return a watched token's bearer if it can be used without asking a replica."""
@@ -155,7 +165,7 @@ class KnownTokens:
         is_same_version = version is not None and version == self._local_version()
         if watched is not None and has_caught_up and is_same_version:
             watched.resolved = version, bearer
-        is_anonymous_at_server = self._is_server and not secret
+        is_anonymous_at_server = self._is_server and not secret  # that token cannot be deleted
         if has_caught_up or is_anonymous_at_server:
             return bearer
         return await servers.read(Tokens.resolve)
@@ -176,7 +186,8 @@ class KnownTokens:
     async def _watch(self, secret: str, watched: _WatchedToken) -> None:
         """Follow a token's changes until it is idle, evicted or deleted, or the watch fails."""
         results = self._servers.with_token(secret).watch(Tokens.resolve)
-        with watched.scope, suppress(QuorumError):  # the next use of the token asks again
+        # If the watch fails, the next use of the token starts a new one.
+        with watched.scope, suppress(QuorumError):
             try:
                 while watched.is_in_use:
                     with trio.move_on_after(IDLE_SECONDS):
@@ -188,14 +199,20 @@ class KnownTokens:
             del self._watched_tokens[secret]
 
     def _save_and_notify(self, secret: str, bearer: Bearer | None) -> None:
-        """Save a token's new state, and tell its listeners."""
+        """Save a token's new bearer, and notify its listeners.
+
+        `None` means that the token no longer exists, which also stops its watch.
+        """
         if self._saved_tokens is not None:
             self._saved_tokens.set(secret, bearer)
-        if (watched := self._watched_tokens.get(secret)) is not None:
-            for changed in watched.listeners:
-                changed(bearer)
-            if bearer is None:
-                self._watched_tokens.pop(secret).scope.cancel()
+        watched = self._watched_tokens.get(secret)
+        if watched is None:
+            return
+        for listener in watched.listeners:
+            listener(bearer)
+        if bearer is None:
+            del self._watched_tokens[secret]
+            watched.scope.cancel()
 
 
 class SavedTokens:
@@ -209,7 +226,7 @@ class SavedTokens:
             self._bearers.update(self._file.load() or {})
 
     def get(self, secret: str) -> Bearer | None:
-        """Return a token as it was last seen."""
+        """Return a token's last known bearer, or `None` if none is saved."""
         return self._bearers.get(quorum.caller_of(secret))
 
     def set(self, secret: str, bearer: Bearer | None) -> None:
@@ -230,7 +247,8 @@ class SavedTokens:
         while True:
             await self._changed.wait()
             self._changed = trio.Event()
-            if not await self._file.try_to_save(dict(self._bearers)):
-                with suppress(OSError):  # the old file may contain revoked tokens
+            is_saved = await self._file.try_to_save(dict(self._bearers))
+            if not is_saved:  # delete the old file, because it may contain revoked tokens
+                with suppress(OSError):
                     await trio.to_thread.run_sync((directory / FILE).unlink)
             await trio.sleep(SAVE_SECONDS)

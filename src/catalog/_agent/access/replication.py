@@ -65,7 +65,7 @@ class Replication:
         self._comparer = Comparer()
 
     async def run(self, primary: Primary, servers: Servers, followed_id: str) -> NoReturn:
-        """Copy each change, and raise the first error.
+        """Replicate the primary's changes until an error occurs; record that error and raise it.
 
         `followed_id` is the ID of the cluster from which the current copy came; empty if unknown.
         """
@@ -76,7 +76,8 @@ class Replication:
             raise
 
     async def _follow(self, primary: Primary, servers: Servers, followed_id: str) -> NoReturn:
-        after = None
+        """Fetch and apply each change, but pause while that would delete valid tokens."""
+        after = None  # the primary's index at the last fetch; `None` fetches without waiting
         cluster_id = await primary.cluster_id()
         while True:
             is_followed = followed_id == cluster_id
@@ -88,7 +89,7 @@ class Replication:
                 continue
             at_risk = self._tokens_at_risk(ours, theirs.value, followed_id, cluster_id)
             if at_risk:
-                self._pause(primary.name, len(at_risk))
+                self._report_pause(primary.name, len(at_risk))
             else:
                 await self._replicate(servers, ours, theirs)
                 if not is_followed:
@@ -100,14 +101,17 @@ class Replication:
     ) -> tuple[AccessRows, Reply[AccessRows]]:
         """Wait for a change, and return our version and the primary's of the rows that may differ.
 
-        Those are all rows if the primary is new to us, because `_tokens_at_risk` needs them.
+        `is_followed` means that our copy came from this primary cluster. Otherwise all rows are
+        returned, because `_tokens_at_risk` needs them.
         """
         if is_followed:
-            reply = await primary.difference(await servers.read(self._comparer.digests), after)
+            digests = await servers.read(self._comparer.digests)
+            reply = await primary.difference(digests, after)
             ours = await servers.read(rows_in, reply.value.buckets)
             return ours, Reply(reply.value.rows, reply.index)
         theirs = await primary.export(after)
-        return (await servers.read(Tokens.export, local=True)).value, theirs
+        our_export = await servers.read(Tokens.export, local=True)
+        return our_export.value, theirs
 
     def _tokens_at_risk(
         self, ours: AccessRows, theirs: AccessRows, followed_id: str, cluster_id: str
@@ -117,13 +121,10 @@ class Replication:
             return []
         if not followed_id and _accessors(ours) & _accessors(theirs):
             return []  # no ID is recorded yet, but a new cluster would share no token with us
-        return [
-            token
-            for key, token in ours.tokens.items()
-            if token
-            and key not in theirs.tokens
-            and not self._authorizer.has_expired(token.expires)
+        missing = [
+            token for key, token in ours.tokens.items() if token and key not in theirs.tokens
         ]
+        return [token for token in missing if not self._authorizer.has_expired(token.expires)]
 
     async def _replicate(
         self, servers: Servers, ours: AccessRows, theirs: Reply[AccessRows]
@@ -134,7 +135,7 @@ class Replication:
         now = self._authorizer.wall_clock()
         self.status = evolve(self.status, running=True, index=theirs.index, last_success=now)
 
-    def _pause(self, primary: str, at_risk_count: int) -> None:
+    def _report_pause(self, primary: str, at_risk_count: int) -> None:
         text = (
             f"token replication is paused: {primary} is a new cluster, and lacks "
             f"{at_risk_count} of the tokens that are valid here. Restore its backup, "
@@ -150,15 +151,22 @@ class Replication:
 
 
 def _accessors(rows: AccessRows) -> set[str]:
-    return {token.accessor for token in rows.tokens.values() if token} - {ANONYMOUS.accessor}
+    """Return the accessor IDs of all tokens but the anonymous one, which every cluster has."""
+    accessors = {token.accessor for token in rows.tokens.values() if token}
+    return accessors - {ANONYMOUS.accessor}
 
 
 def _diff_batches(ours: AccessRows, theirs: AccessRows) -> Iterator[AccessRows]:
-    """Yield the changes that make the rows equal. No token comes before its policies."""
+    """Yield batches of changes that turn `ours` into `theirs`; `None` deletes a row.
+
+    Policies and roles come first, because tokens refer to them.
+    """
+    no_changes = AccessRows(tokens={}, policies={}, roles={})
     for table in ("policies", "roles", "tokens"):
         old = getattr(ours, table)
         new = getattr(theirs, table)
-        keys = sorted(key for key in old.keys() | new.keys() if old.get(key) != new.get(key))
-        for start in range(0, len(keys), ROWS_MAX):
-            rows = {key: new.get(key) for key in keys[start : start + ROWS_MAX]}
-            yield evolve(AccessRows({}, {}, {}), **{table: rows})
+        all_keys = old.keys() | new.keys()
+        changed_keys = sorted(key for key in all_keys if old.get(key) != new.get(key))
+        for start in range(0, len(changed_keys), ROWS_MAX):
+            rows = {key: new.get(key) for key in changed_keys[start : start + ROWS_MAX]}
+            yield evolve(no_changes, **{table: rows})

@@ -33,9 +33,9 @@ from catalog._cluster.membership import Membership
 from catalog._cluster.rpc.offers import CALLER_ADDRESS, AgentCall, call_of, offered
 from catalog._cluster.status import AgentStatus
 from catalog._registry.access.authorizer import Authorizer
-from catalog._registry.access.part import OWN_CLUSTER, PRIMARY_CLUSTER, Tokens
+from catalog._registry.access.part import ONLY_KEY, OWN_CLUSTER, PRIMARY_CLUSTER, Tokens
 from catalog._registry.access.values import AccessRows, Enforcement, Mode, Token, mode_of
-from catalog._registry.calls import Reply
+from catalog._registry.calls import RECOVERY, Reply
 from catalog._registry.indexes import Indexes
 from catalog.errors import (
     DISABLED,
@@ -99,11 +99,11 @@ class AccessServer:
         """
         token = self._new_token(secret or str(uuid4()), "Bootstrap Token (Global Management)")
         if primary := await self._primary_datacenter():
-            call = call_of(AccessServer.bootstrap, (secret,), {}, "", primary)
-            token = cast("Token", await self._call_datacenter(call))
+            token = cast("Token", await self._call_primary(primary, AccessServer.bootstrap, secret))
             await self._enforcement.servers.with_token(token.secret).wait_copied(token.accessor)
             return token
-        if forward and (leader := await self._other_leader(caller)):
+        leader = await self._other_leader(caller) if forward else None
+        if leader is not None:
             call = call_of(AccessServer.bootstrap, (secret,), {"forward": False})
             return cast("Token", await self._connections.send(leader, call))
         return await self._bootstrap_locally(token)
@@ -111,9 +111,11 @@ class AccessServer:
     @offered(to_anyone=True, any_datacenter=True)
     async def replication(self, caller: Caller, *, forward: bool = True) -> ReplicationStatus:
         """Return the status of token replication from the primary data centre."""
-        if not (primary := await self._primary_datacenter()):
+        primary = await self._primary_datacenter()
+        if not primary:
             return ReplicationStatus()
-        if forward and (leader := await self._other_leader(caller)):
+        leader = await self._other_leader(caller) if forward else None
+        if leader is not None:  # only the leader replicates
             call = call_of(AccessServer.replication, (), {"forward": False})
             return cast("ReplicationStatus", await self._connections.send(leader, call))
         return evolve(self._replication.status, source=primary)
@@ -186,9 +188,11 @@ class AccessServer:
 
     async def _other_leader(self, caller: Caller) -> Address | None:
         """Return the leader's address, or `None` if this agent leads or knows no leader."""
-        peers = (await self._operator.peers(caller)).peers
-        leader = next((peer.name for peer in peers if peer.leader), "")
-        return None if leader == self._config.name else self._agents.servers.get(leader)
+        cluster = await self._operator.peers(caller)
+        leader = next((peer.name for peer in cluster.peers if peer.leader), None)
+        if leader is None or leader == self._config.name:
+            return None
+        return self._agents.servers.get(leader)
 
     def _require_local_server(self) -> Servers:
         if self._servers is None:
@@ -196,10 +200,11 @@ class AccessServer:
         return self._servers
 
     def _new_token(self, secret: str, description: str) -> Token:
-        return Token(str(uuid4()), secret, description, created=self._authorizer.wall_clock())
+        accessor = str(uuid4())
+        return Token(accessor, secret, description, created=self._authorizer.wall_clock())
 
     async def _bootstrap_locally(self, token: Token) -> Token:
-        """Write the bootstrap token through this server, and use up its reset file, if any."""
+        """Write the bootstrap token through this server, then delete the reset file, if any."""
         servers = self._require_local_server()
         if not self._enforcement.value.enabled:
             raise AccessDisabled(DISABLED)
@@ -210,7 +215,7 @@ class AccessServer:
             raise NoLeader("this server is still turning on access control: try again")
         reset_index = await self._read_reset_file()
         try:
-            # Check with a read first, so that a refusal adds nothing to the log.
+            # Check with a read first, so that a refusal adds nothing to the Raft log.
             await servers.read(Tokens.check_bootstrap, reset_index)
             created = await servers.do(Tokens.bootstrap, token, reset_index)
         except Refused as refusal:
@@ -238,7 +243,7 @@ class AccessServer:
     async def _wait_until_acl_needed(
         self, tokens: quorum.Replica[Tokens], serve: Callable[[], None]
     ) -> None:
-        """Serve everybody while nothing suggests that the cluster has access control."""
+        """Wait for any sign that the cluster has access control. Without one, call `serve`."""
         enforcement = self._enforcement
 
         async def check_replica(query: Callable[..., Awaitable[bool]]) -> None:
@@ -247,7 +252,8 @@ class AccessServer:
 
         with trio.move_on_after(self._config.raft.election_timeout), suppress(QuorumError):
             await check_replica(tokens.read_stale)
-        if not (enforcement.value.enabled or enforcement.is_in_doubt):
+        may_have_acl = enforcement.value.enabled or enforcement.is_in_doubt
+        if not may_have_acl:
             serve()
         async with background_tasks() as nursery:
             nursery.start_soon(self._retry, check_replica, tokens.read)
@@ -256,7 +262,10 @@ class AccessServer:
     async def _serve_if_safe(
         self, tokens: quorum.Replica[Tokens], serve: Callable[[], None]
     ) -> None:
-        """Serve stale reads without a leader, unless the replica may be too old to check them."""
+        """Call `serve` once the replica can safely authorize calls, even without a leader.
+
+        An outdated replica could have a more permissive mode than the cluster.
+        """
         async for stored in tokens.watch(Tokens.enforcement):
             is_expected = stored == self._enforcement.value and not self._enforcement.is_in_doubt
             is_mode_safe = is_expected or denies_by_default(stored)
@@ -267,13 +276,13 @@ class AccessServer:
     async def _set_up(self, tokens: quorum.Replica[Tokens]) -> None:
         """Give a new cluster its first mode, and create the configured management token."""
         stored, current, recorded_id = await tokens.read(_mode_and_origin)
-        target = self._merge_configured(
-            stored, current, is_recovered=_is_new_recovery(tokens.server, recorded_id)
-        )
+        is_recovered = _is_new_recovery(tokens.server, recorded_id)
+        target = self._merge_configured(stored, current, is_recovered=is_recovered)
         if await tokens.read(_awaits_first_replication):
             target = self._with_configured_primary(target)
         mode = mode_of(target, self._config.datacenter)
-        if target.enabled and (target != current or mode != stored):
+        has_changed = target != current or mode != stored
+        if target.enabled and has_changed:
             initial_token = None if mode.primary else self._initial_token()
             await tokens.do(Tokens.set_mode, mode, initial_token)
             text = "this server's settings have set access control to %(mode)s"
@@ -285,9 +294,10 @@ class AccessServer:
     ) -> Enforcement:
         """Return the mode to use. The settings apply only to a new or a recovered data centre."""
         configured = self._enforcement.configured
-        if stored is None or stored.datacenter != self._config.datacenter:
+        is_new_datacenter = stored is None or stored.datacenter != self._config.datacenter
+        if is_new_datacenter:
             return _merge_strictest(configured, current)
-        if is_recovered:  # this may have brought back a mode that was tightened since
+        if is_recovered:  # the recovery may have brought back an older, more permissive mode
             return _merge_strictest(current, configured)
         return current
 
@@ -299,11 +309,12 @@ class AccessServer:
         primary = self._config.acl.primary_datacenter
         if not primary:
             return mode
-        is_primary = primary == self._config.datacenter
-        return evolve(mode, primary_datacenter="" if is_primary else primary)
+        if primary == self._config.datacenter:
+            return evolve(mode, primary_datacenter="")  # the primary replicates from nobody
+        return evolve(mode, primary_datacenter=primary)
 
     async def _record_cluster_id(self, tokens: quorum.Replica[Tokens]) -> None:
-        """Record that the mode was reviewed after the last recovery, so that this happens once."""
+        """Store the cluster's ID after a recovery, so `_set_up` merges the settings only once."""
         stored, _, recorded_id = await tokens.read(_mode_and_origin)
         if stored is not None and _is_new_recovery(tokens.server, recorded_id):
             cluster_id = tokens.server.statistics().cluster_id
@@ -312,7 +323,10 @@ class AccessServer:
     async def _share_gossip_services(self, tokens: quorum.Replica[Tokens]) -> None:
         """Replicate `acl.gossip_services`. The last server to start wins, which rolls out edits."""
         acl = self._config.acl
-        if acl.enabled and acl.gossip_services != await tokens.read(Tokens.gossip_services):
+        if not acl.enabled:
+            return
+        stored_patterns = await tokens.read(Tokens.gossip_services)
+        if acl.gossip_services != stored_patterns:
             await self._require_local_server().do(Tokens.set_gossip_services, acl.gossip_services)
 
     async def _follow_restores(
@@ -320,10 +334,12 @@ class AccessServer:
     ) -> None:
         """Create the configured management token again whenever a restored backup lacks it."""
         indexes: quorum.Replica[Indexes] = replica.part(lambda registry: registry.indexes)
-        async for _ in indexes.watch(lambda part: part.floors.get("recovery")):
+        # Each restore changes this row.
+        async for _ in indexes.watch(lambda part: part.floors.get(RECOVERY)):
             await self._create_initial_token(tokens)
 
     def _initial_token(self) -> Token | None:
+        """Return a new token with the configured management secret, or `None` if there is none."""
         secret = self._config.acl.initial_management
         return self._new_token(secret, "Initial Management Token") if secret else None
 
@@ -331,7 +347,8 @@ class AccessServer:
         """Create the configured management token, if there is one and it is missing."""
         if (token := self._initial_token()) is None:
             return
-        is_missing, last_bootstrap = await tokens.read(_lacks_token, quorum.caller_of(token.secret))
+        key = quorum.caller_of(token.secret)
+        is_missing, last_bootstrap = await tokens.read(_initial_token_status, key)
         if is_missing:
             with suppress(Refused):  # another server was faster
                 await tokens.do(Tokens.bootstrap, token, last_bootstrap)
@@ -345,29 +362,29 @@ class AccessServer:
         async with background_tasks() as nursery:
             if primary_name:
                 primary = self._primary(primary_name)
-                nursery.start_soon(
-                    self._replication.run, primary, self._require_local_server(), followed_id
-                )
+                servers = self._require_local_server()
+                nursery.start_soon(self._replication.run, primary, servers, followed_id)
             else:
                 nursery.start_soon(self._retry, self._delete_expired, tokens)
-            await anext(sources)
+            await anext(sources)  # wait until the primary or its recorded cluster ID changes
         return 0.0  # start again at once, in the new role
 
     def _primary(self, name: str) -> Primary:
         return Primary(
             name,
-            partial(self._call_primary, name, AccessServer.export),
-            partial(self._call_primary, name, AccessServer.difference),
-            partial(self._fetch_cluster_id, name),
+            export=partial(self._call_primary, name, AccessServer.export),
+            difference=partial(self._call_primary, name, AccessServer.difference),
+            cluster_id=partial(self._fetch_cluster_id, name),
         )
 
     async def _call_primary(self, name: str, method: Callable[..., Any], *args: object) -> Any:
-        return await self._call_datacenter(call_of(method, args, {}, "", name))
+        return await self._call_datacenter(call_of(method, args, {}, datacenter=name))
 
     async def _fetch_cluster_id(self, datacenter: str) -> str:
         """Return the part of a data centre's cluster ID that a recovery keeps."""
         info: AgentInfo = await self._call_primary(datacenter, AgentStatus.info)
-        original_id, _ = split_id(info.epoch or "")
+        cluster_id = info.epoch or ""  # an agent that runs no server reports none
+        original_id, _ = split_id(cluster_id)
         return original_id
 
     async def _delete_expired(self, tokens: quorum.Replica[Tokens]) -> None:
@@ -375,7 +392,8 @@ class AccessServer:
         expiries = tokens.watch(_first_to_expire)
         first = _NO_EXPIRY
         while True:
-            with trio.move_on_after(max(0.0, first.expires - self._authorizer.wall_clock())):
+            seconds_left = max(0.0, first.expires - self._authorizer.wall_clock())
+            with trio.move_on_after(seconds_left):
                 first = await anext(expiries)
             if self._authorizer.has_expired(first.expires):
                 with suppress(Refused):  # it has just been deleted
@@ -396,20 +414,21 @@ async def _serve_after_first_replication(
 
 def _merge_strictest(ours: Enforcement, other: Enforcement) -> Enforcement:
     """Merge two modes, taking the stricter value of each setting."""
-    if not (ours.enabled and other.enabled):
-        return other if other.enabled else ours
-    return evolve(
-        ours,
-        default_policy="deny" if other.default_policy == "deny" else ours.default_policy,
-        report_only=ours.report_only and other.report_only,
-    )
+    if not other.enabled:
+        return ours
+    if not ours.enabled:
+        return other
+    default_policy = "deny" if other.default_policy == "deny" else ours.default_policy
+    report_only = ours.report_only and other.report_only
+    return evolve(ours, default_policy=default_policy, report_only=report_only)
 
 
 def _is_new_recovery(server: quorum.Server, recorded_id: str) -> bool:
     """Return whether the cluster was recovered after `recorded_id` was stored with its mode."""
     cluster_id = server.statistics().cluster_id
     _, recovery_index = split_id(cluster_id)
-    return recovery_index > 0 and cluster_id != recorded_id
+    was_ever_recovered = recovery_index > 0
+    return was_ever_recovered and cluster_id != recorded_id
 
 
 def _has_acl_mode(tokens: Tokens) -> bool:
@@ -417,24 +436,31 @@ def _has_acl_mode(tokens: Tokens) -> bool:
 
 
 def _awaits_first_replication(tokens: Tokens) -> bool:
-    return bool(tokens.enforcement().primary_datacenter) and len(tokens.token_rows) == 0
+    is_secondary = bool(tokens.enforcement().primary_datacenter)
+    return is_secondary and len(tokens.token_rows) == 0
 
 
 def _mode_and_origin(tokens: Tokens) -> tuple[Mode | None, Enforcement, str]:
-    """Return the stored ACL mode, the effective one, and the cluster ID recorded with them."""
-    stored = next(iter(tokens.modes.scan().values()), None)
-    return stored, tokens.enforcement(), tokens.cluster_ids.get(OWN_CLUSTER) or ""
+    """Return the stored ACL mode, the effective one, and the recorded cluster ID (or `""`)."""
+    stored = next(iter(tokens.modes.scan().values()), None)  # the table has at most one row
+    effective = tokens.enforcement()
+    recorded_id = tokens.cluster_ids.get(OWN_CLUSTER) or ""
+    return stored, effective, recorded_id
 
 
 def _source_of_tokens(tokens: Tokens) -> tuple[str, str]:
     """Return the primary data centre's name and its recorded cluster ID; each may be empty."""
-    return tokens.enforcement().primary_datacenter, tokens.cluster_ids.get(PRIMARY_CLUSTER) or ""
+    primary_name = tokens.enforcement().primary_datacenter
+    followed_id = tokens.cluster_ids.get(PRIMARY_CLUSTER) or ""
+    return primary_name, followed_id
 
 
-def _lacks_token(tokens: Tokens, key: str) -> tuple[bool, int | None]:
-    """Return whether this data centre should have a token but lacks it, and the reset index."""
+def _initial_token_status(tokens: Tokens, key: str) -> tuple[bool, int | None]:
+    """Return whether the token with this key must be created, and the last bootstrap's index."""
     manages_tokens = _has_acl_mode(tokens) and not tokens.enforcement().primary_datacenter
-    return manages_tokens and key not in tokens.token_rows, tokens.bootstraps.get("")
+    is_missing = manages_tokens and key not in tokens.token_rows
+    last_bootstrap = tokens.bootstraps.get(ONLY_KEY)
+    return is_missing, last_bootstrap
 
 
 def _first_to_expire(tokens: Tokens) -> _Expiry:

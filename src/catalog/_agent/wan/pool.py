@@ -60,10 +60,12 @@ async def open_pool(config: AgentConfig, network: Network, random: Random) -> As
 
 
 def _saved_members(snapshot: Path | None) -> dict[str, WanMember]:
-    """Return the members from before a restart by name, as failed ones."""
+    """Return the members in a gossip snapshot by name. They count as failed until they are seen."""
+    if snapshot is None:
+        return {}
     saved_members = {}
     with suppress(OSError, rumor.ProtocolError, ProtocolError):  # it is only a hint
-        members = members_in_snapshot(snapshot.read_bytes()) if snapshot else {}
+        members = members_in_snapshot(snapshot.read_bytes())
         for name, address in members.items():
             _, datacenter = split(name)
             saved_members[name] = WanMember(
@@ -105,10 +107,12 @@ class Pool:
         """Combine the members that gossip knows with the saved ones that are still missing."""
         members = list(self._members())
         known_datacenters = {member.datacenter for member in members}
+        if now >= self._forget_missing_at:
+            self._missing_members = {}
         self._missing_members = {
             name: member
             for name, member in self._missing_members.items()
-            if member.datacenter not in known_datacenters and now < self._forget_missing_at
+            if member.datacenter not in known_datacenters
         }
         return WanView(self._local_datacenter, (*members, *self._missing_members.values()))
 
@@ -120,7 +124,7 @@ class Pool:
             raise Unavailable(str(error)) from error
 
     async def force_leave(self, name: str) -> None:
-        """Declare that a failed server has left; raise `ValueError` for any other."""
+        """Declare that a failed server has left; raise `ValueError` for any other server."""
         members = self.view().members  # this also updates `_missing_members`
         if name in members and name in self._missing_members:
             del self._missing_members[name]
@@ -156,7 +160,8 @@ class Pool:
         attempted = NO_CHANGES
         while True:
             changes = plan_pool_changes(agents.known.values(), self.view().members)
-            if changes not in (NO_CHANGES, attempted):
+            has_new_changes = changes not in (NO_CHANGES, attempted)
+            if has_new_changes:
                 attempted = changes
                 await self._apply(changes)
                 continue
@@ -166,7 +171,7 @@ class Pool:
                 attempted = NO_CHANGES
 
     async def _apply(self, changes: PoolChanges) -> None:
-        """Try to make the changes. A failure is only logged."""
+        """Join and remove the planned servers. A failure is only logged."""
         try:
             if changes.to_join:
                 await self.join(changes.to_join)
@@ -193,6 +198,7 @@ class Pool:
             await trio.sleep(JOIN_INTERVAL_SECONDS)
 
     async def _try_join(self, seeds: Sequence[str], outage: Outage) -> None:
+        """Try once to join the seeds. A failure is logged, unless that was done recently."""
         try:
             await self.join(seeds)
         except Unavailable as error:
@@ -227,7 +233,8 @@ def plan_pool_changes(
     to_join = []
     to_force_leave = []
     for agent in neighbours:
-        if not (agent.server and agent.metadata.wan):
+        is_wan_server = agent.server and bool(agent.metadata.wan)
+        if not is_wan_server:
             continue
         name = wan_name(agent.name, agent.metadata.datacenter)
         member = pool.get(name)

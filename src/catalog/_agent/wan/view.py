@@ -61,7 +61,7 @@ class WanMember:
     def to_server(self) -> WanServer:
         """Convert this member to a public `WanServer`."""
         address = format_address(self.address)
-        member = Member(self.name, address, Role.SERVER, self.datacenter, self.health, {})
+        member = Member(self.name, address, Role.SERVER, self.datacenter, self.health, meta={})
         return WanServer(member, self.coordinate)
 
 
@@ -79,35 +79,34 @@ class WanView:
     @property
     def names(self) -> tuple[str, ...]:
         """The data centres that can be reached, sorted."""
-        remote = {name for name in self._by_datacenter if self.servers(name)}
-        return tuple(sorted({self._local_datacenter, *remote}))
+        with_servers = {name for name in self._by_datacenter if self.servers(name)}
+        return tuple(sorted({self._local_datacenter, *with_servers}))
 
     def servers(self, datacenter: str) -> list[WanMember]:
         """Return the servers of a data centre to ask: healthy ones first, then by distance.
 
         If all have failed, return one: it may be alive again without gossip knowing it yet.
         """
-        members = sorted(
-            self._by_datacenter.get(datacenter, ()),
-            key=lambda member: (
-                member.health is MemberHealth.SUSPECT,
-                _or_infinity(member.distance),
-            ),
-        )
+
+        def rank(member: WanMember) -> tuple[bool, float]:
+            is_suspect = member.health is MemberHealth.SUSPECT
+            return is_suspect, _or_infinity(member.distance)
+
+        members = sorted(self._by_datacenter.get(datacenter, ()), key=rank)
+        if alive := [member for member in members if member.alive]:
+            return alive
         failed = [member for member in members if member.health is MemberHealth.FAILED]
-        return [member for member in members if member.alive] or failed[:1]
+        return failed[:1]
 
     def datacenters(self) -> tuple[Datacenter, ...]:
         """Return all data centres: this one, then the others, the nearest first."""
+
+        def rank(datacenter: Datacenter) -> tuple[bool, float, str]:
+            is_remote = datacenter.name != self._local_datacenter
+            return is_remote, _or_infinity(datacenter.distance), datacenter.name
+
         datacenters = [self._datacenter(name) for name in self._by_datacenter]
-        datacenters.sort(
-            key=lambda datacenter: (
-                datacenter.name != self._local_datacenter,
-                _or_infinity(datacenter.distance),
-                datacenter.name,
-            )
-        )
-        return tuple(datacenters)
+        return tuple(sorted(datacenters, key=rank))
 
     def _datacenter(self, name: str) -> Datacenter:
         members = sorted(self._by_datacenter[name], key=lambda member: member.name)
@@ -116,6 +115,7 @@ class WanView:
 
 
 def _median_distance(members: Iterable[WanMember]) -> float | None:
+    """Return the median distance of the live members, or `None` if none has been measured."""
     distances = [
         member.distance for member in members if member.alive and member.distance is not None
     ]
