@@ -48,7 +48,7 @@ class Script:
         return WanView("a", seen)
 
     _random = Random(1)
-    _nursery = SimpleNamespace(cancel_scope=trio.CancelScope())
+    _is_closed = False
     send_to_any = Connections.send_to_any
 
     @property
