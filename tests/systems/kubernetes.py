@@ -97,10 +97,9 @@ class Cluster:
         wait_until("the client runs", lambda: self.is_ready("client"))
         restricted = "pod-security.kubernetes.io/enforce=restricted"
         self.kubectl("label", "--overwrite", "namespace", self.namespace, restricted)
-        if self.name == "notes":
-            secret = self.kubectl("exec", "client", "--", "quorum", "secret")
-            source = "--from-file=secret=/dev/stdin"
-            self.kubectl("create", "secret", "generic", "notes", source, stdin=secret.strip())
+        secret = self.kubectl("exec", "client", "--", "quorum", "secret")
+        source = "--from-file=secret=/dev/stdin"
+        self.kubectl("create", "secret", "generic", self.name, source, stdin=secret.strip())
         manifest = MANIFESTS[self.name].read_text().replace(f"{self.name}:local", image)
         self.kubectl("apply", "--filename=-", stdin=manifest)
         self.wait_ready(3)

@@ -1,4 +1,4 @@
-"""Servers with the arguments of `deploy/kubernetes.yaml`."""
+"""Servers with the arguments of `deploy/kubernetes.yaml`, and the pods of `deploy/web.yaml`."""
 
 from __future__ import annotations
 
@@ -24,6 +24,8 @@ from catalog_agent.registry import open_agent
 from quorumkit import free_ports
 from quorumkit._tls.secret import new_secret
 from tests.catalog.cluster.test_forming import voters_of
+from tests.docs.test_registries import blocks
+from tests.docs.test_without_agents import PAGE as TUTORIAL
 
 
 def settings_of_a_pod(http_port=8500):
@@ -33,6 +35,27 @@ def settings_of_a_pod(http_port=8500):
     *_, statefulset = yaml.safe_load_all(text)
     (container,) = statefulset["spec"]["template"]["spec"]["containers"]
     return configure(parse(container["args"])["flags"])
+
+
+def resource(file, kind, name):
+    resources = yaml.safe_load_all((DEPLOY / file).read_text())
+    by_name = {(found["kind"], found["metadata"]["name"]): found for found in resources}
+    return by_name[kind, name]["spec"]
+
+
+def container_of(workload):
+    (container,) = workload["template"]["spec"]["containers"]
+    return container
+
+
+def variables_of(workload):
+    variables = container_of(workload)["env"]
+    return {entry["name"]: entry.get("value") or entry["valueFrom"] for entry in variables}
+
+
+SERVERS = resource("kubernetes.yaml", "StatefulSet", "catalog")
+PROVIDERS = resource("web.yaml", "Deployment", "web")
+CONSUMER = resource("web.yaml", "StatefulSet", "consumer")
 
 
 async def test_port_forwarding_reaches_the_web_page():
@@ -85,3 +108,41 @@ def test_the_guides_settings_file_adds_access_control_to_the_manifest(tmp_path, 
     assert (flags.http, flags.ui) == (file.http, file.ui)
     for name in ("bootstrap_expect", "cluster", "name", "bind", "join", "data_dir", "autopilot"):
         assert getattr(flags.config, name) == getattr(file.config, name)
+
+
+@pytest.mark.parametrize("workload", [PROVIDERS, CONSUMER], ids=["providers", "consumer"])
+def test_programs_get_the_address_and_the_secret_of_the_servers(workload):
+    """The guide creates that secret."""
+    variables = variables_of(workload)
+    host, port = variables["CATALOG_AGENT"].split(":")
+    service = resource("kubernetes.yaml", "Service", host)
+    secret = variables_of(SERVERS)["QUORUM_SECRET"]
+    command = "create secret generic {name} --from-literal={key}=".format(**secret["secretKeyRef"])
+
+    assert SERVERS["template"]["metadata"]["labels"] == service["selector"]
+    assert {"name": "agent", "port": int(port), "protocol": "TCP"} in service["ports"]
+    assert secret == variables["QUORUM_SECRET"]
+    assert command in (DEPLOY.parent / "docs" / "containers.md").read_text()
+
+
+def test_the_pods_run_the_programs_of_the_tutorial():
+    """A provider gets each variable that it reads, and listens at the address that it registers."""
+    programs = blocks(TUTORIAL, "file")
+    (copied,) = re.findall(r"(?m)^COPY (.*) \./$", (DEPLOY / "web.Containerfile").read_text())
+    variables = variables_of(PROVIDERS)
+    uvicorn = ["uvicorn", "web:app", "--host=$(ADDRESS)", "--port=$(PORT)"]
+
+    assert programs.keys() == set(copied.split())
+    assert set(re.findall(r'environ\["(\w+)"\]', programs["web.py"])) <= variables.keys()
+    assert {"fieldRef": {"fieldPath": "status.podIP"}} == variables["ADDRESS"]
+    assert uvicorn == container_of(PROVIDERS)["command"]
+    assert ["python", "consumer.py"] == container_of(CONSUMER)["command"]
+
+
+def test_the_saved_list_outlives_the_consumers_pod():
+    """Its directory is on a claimed volume."""
+    (claim,) = CONSUMER["volumeClaimTemplates"]
+    (mount,) = container_of(CONSUMER)["volumeMounts"]
+
+    assert claim["metadata"]["name"] == mount["name"]
+    assert variables_of(CONSUMER)["CATALOG_CACHE_DIR"].startswith(f"{mount['mountPath']}/")
