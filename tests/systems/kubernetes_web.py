@@ -29,9 +29,15 @@ POSTER_THREADS = 4
 CONSUMER = "consumer-0"
 AFTERMATH_SECONDS = 35
 """The calls go on for this long after each step, which outlasts a TTL and a DNS cache."""
-KILL_PID_1 = "import resource; resource.prlimit(1, resource.RLIMIT_CPU, (0, 0))"
+KILLED = 137
+"""The exit status after SIGKILL."""
+KILL_PID_1 = """
+import resource, time
+resource.prlimit(1, resource.RLIMIT_CPU, (0, 0))
+time.sleep(60)
+"""
 """PID 1 ignores a SIGKILL from its own container, but not the one that the kernel sends for this
-limit. Even a forced deletion would send SIGTERM first."""
+limit. The program then dies with the container. Even a forced deletion would send SIGTERM first."""
 
 
 class Calls:
@@ -99,6 +105,8 @@ class Site:
         self.cluster.kubectl("apply", "--filename=-", stdin=manifest)
         self.wait_for_providers()
         self.cluster.kubectl("create", "--filename=-", stdin=json.dumps(self._poster_pod(image)))
+        # The first consumer may have given up before any provider existed.
+        self.cluster.kubectl("delete", "pod", CONSUMER)
         self.consumer.follow()
         self.poster.follow()
 
@@ -158,16 +166,9 @@ def kill_a_provider(site: Site) -> None:
     """The provider cannot deregister, and its address stops answering while it is still listed."""
     pod = site.providers()[0]
     with site.cluster.in_background("exec", pod, "--", "python", "-c", KILL_PID_1) as kill:
-        kill.wait(TEST_TIMEOUT)  # it may die with the container, so its status means nothing
-    wait_until("the provider is killed", lambda: is_killed(site.cluster, pod))
+        assert kill.wait(TEST_TIMEOUT) == KILLED, "the provider has survived"
     site.cluster.kubectl("delete", "pod", pod, "--force", "--grace-period=0")
     site.wait_for_providers()
-
-
-def is_killed(cluster: Cluster, pod: str) -> bool:
-    (status,) = cluster.get(f"pod/{pod}")["status"]["containerStatuses"]
-    states = (status["state"], status["lastState"])
-    return any(state.get("terminated", {}).get("exitCode") == 137 for state in states)
 
 
 def stop_all_servers(site: Site) -> None:
