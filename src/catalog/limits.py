@@ -43,6 +43,11 @@ SURROGATES = re.compile("[\ud800-\udfff]")
 
 Validator: TypeAlias = Callable[[Any, "Attribute[Any]", Any], None]
 
+_QUOTED_CHARS_MAX = 300
+"""How much of an invalid string an error message quotes."""
+_QUOTED_KEY_CHARS_MAX = 40
+"""How much of a metadata key an error message quotes."""
+
 
 def text_line(chars_max: int) -> Validator:
     """Return a validator that rejects empty or overlong strings, and control characters."""
@@ -56,7 +61,7 @@ def text_line(chars_max: int) -> Validator:
         if not is_valid:
             raise ValueError(
                 f"{field_name(self, attribute)} must have 1 to {chars_max} characters and no "
-                f"control characters, not {value[:300]!r}"
+                f"control characters, not {value[:_QUOTED_CHARS_MAX]!r}"
             )
 
     return check
@@ -74,12 +79,16 @@ def check_optional_name(self: object, attribute: Attribute[Any], value: object) 
 
 
 def integer_range(minimum: int, maximum: float, allowed: str) -> Validator:
-    """Return a validator for a range of integers; it accepts `None` if that is the default."""
+    """Return a validator for a range of integers; it accepts `None` if that is the default.
+
+    `allowed` describes the valid values in the error message.
+    """
 
     def check(self: object, attribute: Attribute[Any], value: object) -> None:
         if value is None and attribute.default is None:
             return
-        if isinstance(value, bool) or not isinstance(value, int) or not minimum <= value <= maximum:
+        is_valid = isinstance(value, int) and minimum <= value <= maximum
+        if not is_valid or isinstance(value, bool):
             raise ValueError(f"{field_name(self, attribute)} must be {allowed}, not {value!r}")
 
     return check
@@ -116,9 +125,8 @@ def check_text(self: object, attribute: Attribute[Any], value: object) -> None:
     if not isinstance(value, str):
         raise TypeError(f"{field_name(self, attribute)} must be a str, not {value!r}")
     if not value.isascii() and SURROGATES.search(value):
-        raise ValueError(
-            f"{field_name(self, attribute)} must be valid Unicode, not {value[:300]!r}"
-        )
+        excerpt = value[:_QUOTED_CHARS_MAX]
+        raise ValueError(f"{field_name(self, attribute)} must be valid Unicode, not {excerpt!r}")
 
 
 def check_number(self: object, attribute: Attribute[Any], value: object) -> None:
@@ -128,7 +136,10 @@ def check_number(self: object, attribute: Attribute[Any], value: object) -> None
 
 
 def each_of(validator: Validator, count_max: int, noun: str) -> Validator:
-    """Return a validator for a limited number of values."""
+    """Return a validator for at most `count_max` values, each of which must pass `validator`.
+
+    `noun` is the plural by which the error message calls the values.
+    """
 
     def check(self: object, attribute: Attribute[Any], value: tuple[object, ...]) -> None:
         if len(value) > count_max:
@@ -156,10 +167,11 @@ def check_meta(self: object, attribute: Attribute[Any], value: Mapping[object, o
         if not isinstance(key, str) or not isinstance(text, str):
             raise TypeError(f"{where} must map str to str, not {key!r} to {text!r}")
         check_text(self, attribute, key + text)
-        if not 0 < len(key) <= META_KEY_CHARS_MAX or len(text) > META_VALUE_CHARS_MAX:
+        has_valid_lengths = 0 < len(key) <= META_KEY_CHARS_MAX and len(text) <= META_VALUE_CHARS_MAX
+        if not has_valid_lengths:
             raise ValueError(
-                f"{where}[{key[:40]!r}]: keys have 1 to {META_KEY_CHARS_MAX} characters, values "
-                f"at most {META_VALUE_CHARS_MAX}"
+                f"{where}[{key[:_QUOTED_KEY_CHARS_MAX]!r}]: keys have 1 to {META_KEY_CHARS_MAX} "
+                f"characters, values at most {META_VALUE_CHARS_MAX}"
             )
 
 
@@ -181,6 +193,7 @@ def seconds(value: object) -> Any:
 
 def strings(value: object) -> tuple[Any, ...]:
     """Convert an iterable of strings to a tuple. A bare string is rejected."""
+    # `tuple` and `list` come first, because testing for `Iterable` is slow.
     if isinstance(value, str) or not isinstance(value, (tuple, list, Iterable)):
         raise TypeError(f"expected several strings, as in ('blue', 'v2'), not {value!r}")
     return tuple(value)
@@ -205,7 +218,7 @@ def frozen_mapping(value: Mapping[str, Any]) -> Mapping[str, Any]:
 def mapping_field(validator: Validator = check_meta, *, kw_only: bool = False) -> Any:
     """Return a field with a read-only mapping, which is empty by default.
 
-    `deepcopy` cannot copy it, so derive its class from `quorum.Immutable`.
+    `deepcopy` cannot copy such a mapping, so derive the field's class from `quorum.Immutable`.
     """
     return field(
         factory=dict, kw_only=kw_only, converter=frozen_mapping, validator=validator, hash=False
@@ -213,7 +226,7 @@ def mapping_field(validator: Validator = check_meta, *, kw_only: bool = False) -
 
 
 def clip(output: str) -> str:
-    """Truncate a string to at most `OUTPUT_CHARS_MAX` characters."""
+    """Truncate a string to `OUTPUT_CHARS_MAX` characters. Leave other types to the validator."""
     return output[:OUTPUT_CHARS_MAX] if isinstance(output, str) else output
 
 

@@ -35,9 +35,10 @@ class BaseRegistry(quorum.Guarded):
     listing: TableListing = Factory(TableListing)
 
     def check_operator(self) -> None:
-        """Do nothing. Like a backup, this query needs a management token."""
+        """Do nothing. Callers use this query to test whether they have a management token."""
 
     def _allows(self, call: quorum.Call) -> bool:
+        """Return true if the call is valid and its caller may make it; otherwise raise `Denied`."""
         owner = reduce(getattr, call.path, self)
         if call.is_command and isinstance(owner, Table):
             raise Denied("only the commands of a registry may write to its tables")
@@ -61,8 +62,10 @@ class BaseRegistry(quorum.Guarded):
 
 
 def _required_permissions(call: quorum.Call, owner: object) -> list[Need]:
-    # A table needs this even in report-only mode. Otherwise anybody could read the tokens' secrets.
-    if isinstance(owner, Table | KeptTable) and not hasattr(call.method, "needs"):
+    """Return the permissions for a call. `owner` is the part or table that has the method."""
+    is_table = isinstance(owner, Table | KeptTable)
+    if is_table and not hasattr(call.method, "needs"):
+        # This applies even in report-only mode. Otherwise anybody could read the tokens' secrets.
         return [MANAGE]
     try:
         return needs_of(call.method, owner, call.arguments)

@@ -49,7 +49,8 @@ class Reply(quorum.Immutable, Generic[T_co]):
         value = caller.visible(self.value)
         if value is self.value and not caller.filtered:
             return self
-        return evolve_unchecked(self, value=value, filtered=self.filtered or caller.filtered)
+        is_filtered = self.filtered or caller.filtered
+        return evolve_unchecked(self, value=value, filtered=is_filtered)
 
 
 def registry() -> Any:
@@ -71,7 +72,9 @@ def now() -> quorum.Moment:
     `TypeError`.
     """
     call = _current_call_or_none()
-    return call.at if call is not None and call.is_command else quorum.NOW
+    if call is None or not call.is_command:
+        return quorum.NOW
+    return call.at
 
 
 def _current_call_or_none() -> quorum.Call | None:
@@ -79,19 +82,23 @@ def _current_call_or_none() -> quorum.Call | None:
     try:
         return quorum.current_call()
     except RuntimeError:
-        if _served_moment(None) is not quorum.NOW:  # a server runs a class that is not a registry
+        is_on_server = _served_moment(None) is not quorum.NOW
+        if is_on_server:  # the replicated class is not a registry, which is a mistake
             raise
         return None
 
 
 @quorum.command
 def _served_moment(_self: None, at: quorum.Moment = quorum.NOW) -> quorum.Moment:
-    """Return the moment of the command that calls this one, or `NOW` if no server runs one."""
+    """Return the moment of the command that a server is applying, or `NOW` outside a server.
+
+    The decorator fills in `at`. It expects a method, hence the unused first parameter.
+    """
     return at
 
 
 def lowest_index() -> int:
-    """Return the lower bound of every reply's index: that of the last recovery, or else 1."""
+    """Return the lowest index that a reply may have: the index of the last recovery, or else 1."""
     return registry().indexes.floors.get(RECOVERY) or 1
 
 
@@ -124,25 +131,36 @@ def announce(event: str, *details: object) -> None:
 
 
 def _reacting_parts(root: Any, *, without: Container[str] = ()) -> list[Any]:
-    """Return the parts of a registry, except the fields named in `without`, and then itself."""
+    """Return the parts of a registry that `without` does not name, followed by the registry."""
     names = (field.name for field in attrs.fields(type(root)))
-    return [*(getattr(root, name) for name in names if name not in without), root]
+    parts = [getattr(root, name) for name in names if name not in without]
+    return [*parts, root]
 
 
-def check_reactions(whole: Any) -> None:
+def check_reactions(root: Any) -> None:
     """Raise `ConfigError` for a reaction whose body would not run when `announce` calls it."""
-    is_lazy = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
-    for part in _reacting_parts(whole):
+    for part in _reacting_parts(root):
         for name, method in inspect.getmembers(type(part)):
-            if name.startswith("_on_") and any(test(method) for test in is_lazy):
+            if name.startswith("_on_") and _is_async_or_generator(method):
                 raise ConfigError(
                     f"{type(part).__name__}.{name} would never run: a reaction is a part of a "
                     f"command, so write it without `async` and `yield`"
                 )
 
 
+def _is_async_or_generator(function: object) -> bool:
+    return (
+        inspect.iscoroutinefunction(function)
+        or inspect.isgeneratorfunction(function)
+        or inspect.isasyncgenfunction(function)
+    )
+
+
 def written(new: T, old: Any) -> T:
-    """Return `new` with its indexes set for replacing `old`, which may be `None`."""
+    """Return the row `new` with the create and modify indexes that the running command gives it.
+
+    `old` is the row that it replaces, or `None` if there is none.
+    """
     index = now().index
     created = index if old is None else old.create_index
     return evolve_unchecked(new, create_index=created, modify_index=index)
@@ -161,8 +179,8 @@ def check_cas(cas: int | None, old: Any, subject: str, *names: str) -> None:
     has_expected_index = cas != 0 and old is not None and old.modify_index == cas
     if is_missing_as_expected or has_expected_index:
         return
-    is_at = "does not exist" if old is None else f"is at index {old.modify_index}"
+    actual = "does not exist" if old is None else f"is at index {old.modify_index}"
     raise Refused(
-        f"{subject % names} {is_at}, and {cas} was expected: read it again and decide then",
+        f"{subject % names} {actual}, and {cas} was expected: read it again and decide then",
         Refusal.CONFLICT,
     )

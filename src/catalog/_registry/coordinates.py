@@ -28,10 +28,12 @@ check_numbers = each_of(check_number, COORDINATE_DIMENSIONS_MAX, "dimensions")
 
 def floats(value: Iterable[float]) -> tuple[float, ...]:
     """Return numbers as a tuple of floats. Other values are left for the validator to reject."""
-    return tuple(
-        float(number) if isinstance(number, int) and not isinstance(number, bool) else number
-        for number in value
-    )
+    return tuple(_int_to_float(number) for number in value)
+
+
+def _int_to_float(number: float) -> float:
+    is_integer = isinstance(number, int) and not isinstance(number, bool)
+    return float(number) if is_integer else number
 
 
 @frozen
@@ -75,19 +77,25 @@ class Coordinates:
     rows: Table[str, Coordinate] = Factory(Table)
 
     def _permissions_to_find(self, node: str) -> list[Need]:
-        """A hidden node must not look like one without a coordinate."""
-        return [Need("node", READ, registry().services._stored_node_name(node))] if node else []  # noqa: SLF001 - hidden from clients
+        """Require read access to a named node. Filtering would suggest it has no coordinate."""
+        if not node:
+            return []
+        return [Need("node", READ, _stored_node_name(node))]
 
     @needs(_permissions_to_find)
     def find(self, node: str = "") -> Reply[tuple[Coordinate, ...]]:
-        """Return the coordinates of one node, or of all nodes sorted by name."""
-        if not node:
-            return reply(tuple(self.rows.scan().values()), index_of(TOPIC))
-        row = self.rows.get(registry().services._stored_node_name(node))  # noqa: SLF001 - hidden from clients
-        return reply(() if row is None else (row,), index_of(TOPIC))
+        """Return the coordinate of `node` or, by default, those of all nodes sorted by name."""
+        if node:
+            row = self.rows.get(_stored_node_name(node))
+            rows: tuple[Coordinate, ...] = () if row is None else (row,)
+        else:
+            rows = tuple(self.rows.scan().values())
+        return reply(rows, index_of(TOPIC))
 
     def _permissions_to_update(self, coordinates: tuple[Coordinate, ...]) -> list[Need]:
-        return [Need("node", WRITE, row.node) for row in coordinates] or [ANY_WRITE]
+        if not coordinates:
+            return [ANY_WRITE]  # otherwise anybody could fill the log with empty commands
+        return [Need("node", WRITE, row.node) for row in coordinates]
 
     @needs(_permissions_to_update)
     @quorum.command
@@ -97,25 +105,38 @@ class Coordinates:
         if not 0 < count <= COORDINATES_MAX:
             raise ValueError(f"a command has 1 to {COORDINATES_MAX} coordinates, not {count}")
         for row in coordinates:
-            if row.node in registry().services.node_rows and row != self.rows.get(row.node):
+            is_known_node = row.node in registry().services.node_rows
+            if is_known_node and row != self.rows.get(row.node):
                 self.rows.put(row.node, row)
                 note_change(TOPIC)
         return now().index
 
     def _on_node_removed(self, name: str) -> None:
-        if self.rows.pop(name) is not None:
+        removed = self.rows.pop(name)
+        if removed is not None:
             note_change(TOPIC)
+
+
+def _stored_node_name(node: str) -> str:
+    """Return a node's name in the spelling that the `services` part has stored."""
+    name: str = registry().services._stored_node_name(node)  # noqa: SLF001 - hidden from clients
+    return name
 
 
 def nearest_first(values: Iterable[OnNode], near: str) -> tuple[OnNode, ...]:
     """Sort values by the distance of their nodes from the node `near`, in a query or a command.
 
     Nodes without a coordinate come last, in their original order. Coordinates change constantly, so
-    they should not advance a result's index.
+    they should not advance a result's index. The order is unchanged if `near` is empty or has no
+    coordinate.
     """
-    part: Coordinates | None = getattr(registry(), "coordinates", None) if near else None
-    here = None if part is None else part.rows.get(near)
-    if part is None or here is None:
+    if not near:
+        return tuple(values)
+    part: Coordinates | None = getattr(registry(), "coordinates", None)
+    if part is None:
+        return tuple(values)
+    here = part.rows.get(near)
+    if here is None:
         return tuple(values)
 
     def distance(row: OnNode) -> float:

@@ -41,16 +41,16 @@ class Indexes:
 
     @needs()
     def latest(self) -> int:
-        """Return the index of the last change of any topic."""
+        """Return the index of the last change of any topic, or 0 if nothing has changed yet."""
         return self.changed.get(ANYTHING) or 0
 
     @needs()
     def is_unknown(self, index: int) -> bool:
-        """Return true if no command has had this index. Even a no-op command has an index."""
+        """Return true if an index lies beyond every command, even those that changed no topic."""
         return index > max(quorum.current_call().last_index, self.latest())
 
     def _after_recovery(self, at: quorum.Moment) -> None:
-        """A reader may have seen changes that are lost, so none of its indexes may look current."""
+        """Advance the index of every topic, because readers may have seen changes that are lost."""
         self.floors.put(RECOVERY, at.index)
         self.changed.put(ANYTHING, at.index)
 
@@ -69,13 +69,15 @@ def note_end(topic: str) -> None:
     indexes: Indexes = registry().indexes
     indexes.changed.pop(topic)
     indexes.ended.put(_tombstone_bucket(topic), now().index)
-    note_change()
+    note_change()  # advances only `ANYTHING`
 
 
 def index_of(topic: str) -> int:
-    """Return the index of a topic's last change. It never decreases, even if it is removed."""
+    """Return the index of a topic's last change. It does not decrease when the topic is removed."""
     indexes: Indexes = registry().indexes
-    index = indexes.changed.get(topic) or indexes.ended.get(_tombstone_bucket(topic)) or 0
+    index = indexes.changed.get(topic)
+    if not index:  # the topic was removed, or has never existed
+        index = indexes.ended.get(_tombstone_bucket(topic)) or 0
     return max(index, lowest_index())
 
 

@@ -54,7 +54,7 @@ class Claim:
 
     @property
     def is_block(self) -> bool:
-        """False for the plain claim."""
+        """True if a `registered` block has made this claim, and not a call of `register`."""
         return self.owner != PLAIN
 
     @property
@@ -77,8 +77,10 @@ class Overrides:
         return self.is_draining or self.maintenance is not None
 
     def applied_to(self, service: Service) -> Overrides:
-        """Return what a service inherits. Another service with the same ID inherits nothing."""
-        if self and self.service_name.lower() in ("", service.name.lower()):
+        """Return the overrides that a service inherits: none if they concern another service."""
+        is_name_unknown = not self.service_name
+        is_same_service = self.service_name.lower() == service.name.lower()
+        if self and (is_name_unknown or is_same_service):
             return evolve(self, service_name=service.name)
         return Overrides()
 
@@ -131,7 +133,7 @@ class InstanceRecord:
 
     @property
     def is_known(self) -> bool:
-        """True if an operator's calls reach the instance."""
+        """True if the instance has a claim or an override, so that operators can change it."""
         return bool(self.claims or self.overrides)
 
     @property
@@ -141,7 +143,10 @@ class InstanceRecord:
 
     @property
     def takes_heartbeats(self) -> bool:
-        """True if any claim has a TTL check, so that a rollout does not fail the older workers."""
+        """True if any claim has a TTL check.
+
+        Older claims count too, because their workers still send heartbeats during a rollout.
+        """
         return any(claim.has_ttl_check for claim in self.claims)
 
     def claim_of(self, owner: str) -> Claim | None:
@@ -157,7 +162,7 @@ class InstanceRecord:
         return self._without_revocation(claim.owner)._with_claim(newest)
 
     def repeat(self, claim: Claim) -> InstanceRecord:
-        """Restore a claim that the registry may have lost. It keeps its place among the others.
+        """Restore a claim that the registry may have lost, without making it the newest.
 
         Raises:
             NotRegistered: the claim was deregistered.
@@ -168,25 +173,36 @@ class InstanceRecord:
         stored = self.claim_of(claim.owner)
         if stored is None:
             return self._with_claim(claim)
-        # An operator may have ended the draining that the definition asks for.
-        as_stored = evolve_unchecked(claim.service, terminating=stored.service.terminating)
-        if claim.rank <= stored.rank and as_stored == stored.service:
+        # Ignore `terminating`: an operator may have ended the draining that the claim asks for.
+        comparable = evolve_unchecked(claim.service, terminating=stored.service.terminating)
+        is_unchanged = claim.rank <= stored.rank and comparable == stored.service
+        if is_unchanged:
             return self._with_claim(stored)
         return self._with_claim(evolve(claim, rank=max(claim.rank, stored.rank)))
 
     def release(self, owner: str) -> InstanceRecord:
-        """End a block. The last one removes the instance, whoever has called `register` for it."""
+        """Remove the claim of a block that has exited.
+
+        The last block removes the instance. If there is also a plain claim, it is revoked.
+        """
         record = self._without_revocation(owner)
         if record.claim_of(owner) is None:
             return record
-        if len(record.blocks) > 1:
+        has_other_blocks = len(record.blocks) > 1
+        if has_other_blocks:
             return record._with_claims(claim for claim in record.claims if claim.owner != owner)
-        return record._without_claims(revoking=[PLAIN] if record.claim_of(PLAIN) else [])
+        has_plain_claim = record.claim_of(PLAIN) is not None
+        revoked_owners = [PLAIN] if has_plain_claim else []
+        return record._without_claims(revoking=revoked_owners)
 
     # Evidence of life.
 
     def lose(self, owner: str, reason: str) -> InstanceRecord:
-        """Note that an owner seems dead. The last one leaves the instance down, for this reason."""
+        """Note that an owner seems dead.
+
+        If other blocks remain, a block only loses its claim. Otherwise the instance goes down, with
+        `reason` as the explanation.
+        """
         lost = self.claim_of(owner)
         if lost is None:
             return self
@@ -195,7 +211,11 @@ class InstanceRecord:
         return evolve(self, down_reason=reason)
 
     def revive(self, owners: Collection[str]) -> InstanceRecord:
-        """Note that these owners live. If the instance was down, its other blocks count as dead."""
+        """Note that these owners are alive, which brings back an instance that is down.
+
+        The blocks of other owners then lose their claims. If that would leave none of its blocks,
+        the instance stays down.
+        """
         if not self.down_reason:
             return self
         living = [claim for claim in self.claims if claim.owner in owners or not claim.is_block]
@@ -209,13 +229,15 @@ class InstanceRecord:
 
         An instance of another service cannot be listening there any more, unless the same process
         serves both. If it shares the port through a proxy, its next sign of life brings it back.
-        A plain claim without a TTL check never gives one, so it is not displaced.
+        A plain claim without a TTL check never gives a sign of life, so it is not displaced.
         """
         name = newcomer.service.name
         is_same_service = self.service_name.lower() == name.lower()
         is_same_process = any(claim.process == newcomer.process for claim in self.claims)
         could_return = bool(self.blocks) or self.takes_heartbeats
-        if is_same_service or is_same_process or not (self.is_running and could_return):
+        if is_same_service or is_same_process:
+            return self
+        if not self.is_running or not could_return:
             return self
         return evolve(self, down_reason=f"service {name!r} has taken its address and port")
 
@@ -236,7 +258,10 @@ class InstanceRecord:
         )
 
     def deregister(self) -> InstanceRecord:
-        """Remove the instance. Its overrides stay only if a block runs, and so may register it."""
+        """Remove the instance, and revoke its claims.
+
+        The overrides are kept only if a block is still running, because it may register again.
+        """
         record = self._without_claims(revoking=[claim.owner for claim in self.claims])
         may_return = self.is_running and bool(self.blocks)
         return record if may_return else evolve(record, overrides=Overrides())
@@ -255,10 +280,11 @@ class InstanceRecord:
     # Details.
 
     def _with_claim(self, claim: Claim) -> InstanceRecord:
-        """Add a claim, which is a sign of life. That of a new provider replaces all others."""
+        """Add a claim, and count it as a sign of life. A new provider replaces all other claims."""
         if self._is_replaced_by(claim):
             ends_plain_claim = claim.is_block and self.claim_of(PLAIN) is not None
-            emptied = self._without_claims(revoking=[PLAIN] if ends_plain_claim else [])
+            revoked_owners = [PLAIN] if ends_plain_claim else []
+            emptied = self._without_claims(revoking=revoked_owners)
             return evolve(emptied, generation=self.generation + 1)._with_claims([claim])
         others = [other for other in self.claims if other.owner != claim.owner]
         return self._with_claims([*others, claim]).revive([claim.owner])
@@ -269,15 +295,23 @@ class InstanceRecord:
             return True
         if self.blocks and self.is_running:
             return False
-        if claim.is_block:  # one that was taken for dead may return, with its earlier rank
-            return self.claim_of(claim.owner) is None and claim.rank > self.claims[-1].rank
+        if claim.is_block:
+            # A block that only seemed dead is not new. It returns with its earlier rank.
+            is_new_owner = self.claim_of(claim.owner) is None
+            return is_new_owner and claim.rank > self.claims[-1].rank
+        if self.is_running:  # one call of `register` updates another
+            return False
         is_other_service = self.service_name != claim.service.name
-        return bool(self.blocks) or (is_other_service and not self.is_running)
+        return bool(self.blocks) or is_other_service
 
     def _with_claims(self, claims: Iterable[Claim]) -> InstanceRecord:
-        ordered = tuple(sorted(claims, key=attrgetter("rank"))[-CLAIMS_MAX:])
-        overrides = self.overrides.applied_to(ordered[-1].service) if ordered else self.overrides
-        return evolve(self, claims=ordered, overrides=overrides)
+        """Replace the claims, and drop the overrides if the newest claim is for another service."""
+        by_rank = sorted(claims, key=attrgetter("rank"))
+        kept = tuple(by_rank[-CLAIMS_MAX:])
+        overrides = self.overrides
+        if kept:
+            overrides = overrides.applied_to(kept[-1].service)
+        return evolve(self, claims=kept, overrides=overrides)
 
     def _without_claims(self, *, revoking: list[str]) -> InstanceRecord:
         revoked = (*self.revoked, *revoking)[-CLAIMS_MAX:]
@@ -292,12 +326,13 @@ class InstanceRecord:
 
 
 def takes_address(claim: Claim, before: InstanceRecord, after: InstanceRecord) -> bool:
-    """Return whether a claim has started its instance at a port, and so displaces others there.
+    """Return whether a claim displaces the other instances at its address and port.
 
-    A further worker does not. Otherwise two services behind one proxy would keep displacing each
-    other.
+    It does if it has started its instance there, or moved it there. An additional worker of an
+    instance does not, or two services behind one proxy would keep displacing each other.
     """
-    if not (claim.is_block and claim.process and claim.service.port):
+    can_displace = claim.is_block and claim.process and claim.service.port
+    if not can_displace:
         return False
     if before.service is None or before.generation != after.generation:
         return True
@@ -306,14 +341,15 @@ def takes_address(claim: Claim, before: InstanceRecord, after: InstanceRecord) -
 
 def place_of(service: Service, node_address: str = "") -> tuple[str, int]:
     """Return the address and the port at which a service listens."""
-    return (service.address or node_address).lower(), service.port
+    address = service.address or node_address
+    return address.lower(), service.port
 
 
 def resets_tags(before: InstanceRecord, after: InstanceRecord) -> bool:
     """Return whether a change discards the tags that others have written to the catalog.
 
-    With `enable_tag_override` they last until the provider changes its own, or `register` is called
-    outside a block. So they outlast new workers and restarts.
+    With `enable_tag_override`, such tags last until the provider changes its own tags, or until
+    `register` is called outside a block. So they survive new workers and restarts.
     """
     if not (before.claims and after.claims):
         return True
@@ -333,5 +369,6 @@ def is_news(status: Status, output: str, *, former_status: Status, former_output
 
 
 def process_of(owner: str) -> str:
-    """Return the process of a block's ID, `TIME-SECRET-PROCESS`; empty if it has another form."""
-    return owner.rpartition("-")[2] if "-" in owner else ""
+    """Return the last part of a block's ID, `TIME-SECRET-PROCESS`; empty if it has another form."""
+    _, separator, process = owner.rpartition("-")
+    return process if separator else ""

@@ -76,12 +76,12 @@ class Renewal(NamedTuple):
     written_at: int
     status: Status
     output: str
-    """Only whether it is empty matters, because a fold stores no output; see `is_news`."""
+    """Only whether it is empty matters, because `renew_all` stores no output; see `is_news`."""
 
 
 @frozen
 class Block(PartRow):
-    """Leads from a block to its instance."""
+    """The row that maps a `registered` block to the key of its instance."""
 
     owner: str
     """See `Claim.owner`. It is derived from the block's secret."""
@@ -109,7 +109,8 @@ def owner_of_heartbeat(key: str, claim: str) -> str:
     A block sends its owner. A program that has called `register` sends the instance's key, which
     was the name of the plain claim in 0.11. Any other sender leaves the parameter empty.
     """
-    return PLAIN if claim in (key, "") else claim
+    is_from_block = claim not in (key, "")
+    return claim if is_from_block else PLAIN
 
 
 @frozen
@@ -128,41 +129,56 @@ class KeptInstance:
     @property
     def node(self) -> str:
         """The name of the instance's node."""
-        return self.key.partition("/")[0]
+        node, _, _ = self.key.partition("/")
+        return node
 
     @property
     def service_id(self) -> str:
-        """The index key for finding an instance without its node."""
-        return self.key.partition("/")[2]
+        """The ID of the instance on its node. `KeptServices.instances` is indexed by it."""
+        _, _, service_id = self.key.partition("/")
+        return service_id
 
     @property
     def places(self) -> set[tuple[str, int]]:
-        """The index keys for finding the instances at an address and a port."""
+        """The address and port of a running instance. `KeptServices.instances` is indexed by it."""
         service = self.record.service
-        return {place_of(service)} if service and self.record.is_running else set()
+        if service is None or not self.record.is_running:
+            return set()
+        return {place_of(service)}
 
     def with_record(self, record: InstanceRecord) -> KeptInstance:
-        """Return the instance after a call. A check keeps its result until the provider changes."""
+        """Return the instance with a new record. Check results last until the provider changes."""
         is_same_provider = record.generation == self.record.generation
-        kept = self.reports if is_same_provider else {}
+        old_reports = self.reports if is_same_provider else {}
         checks = record.service.named_checks() if record.service else {}
-        reports = {name: kept.get(name) or Report(check.status) for name, check in checks.items()}
+        reports = {
+            check_id: old_reports.get(check_id, Report(check.status))
+            for check_id, check in checks.items()
+        }
         tags = None if resets_tags(self.record, record) else self.tags
         return evolve(self, record=record, reports=reports, tags=tags)
 
     def with_report(self, report: Report) -> KeptInstance:
-        """Return the instance after a heartbeat; the same object if that says nothing new."""
-        news = {name: report for name, old in self.reports.items() if report.supersedes(old)}
-        return evolve(self, reports={**self.reports, **news}) if news else self
+        """Return the instance after a heartbeat, or `self` if the report changes no check."""
+        changes = {
+            check_id: report for check_id, old in self.reports.items() if report.supersedes(old)
+        }
+        if not changes:
+            return self
+        return evolve(self, reports={**self.reports, **changes})
 
     def with_tags_of(self, row: InstanceRow) -> KeptInstance:
         """Return the instance with the catalog's tags, if its provider lets others set them."""
         service = self.record.service
         is_overridden = service and service.enable_tag_override and service.tags != row.service.tags
-        return evolve(self, tags=row.service.tags if is_overridden else None)
+        tags = row.service.tags if is_overridden else None
+        return evolve(self, tags=tags)
 
     def with_results_of(self, row: InstanceRow) -> KeptInstance:
-        """Return the instance with all that only the catalog knew under the rules of 0.11."""
+        """Return the instance with the catalog's check results, tags and data centre.
+
+        Release 0.11 stored these only in the catalog, so the conversion of its rows needs this.
+        """
         stored = {state.id: Report(state.status, state.output) for state in row.checks}
         reports = {name: stored.get(name, report) for name, report in self.reports.items()}
         datacenter = services_part().read_node(row.node).node.datacenter
@@ -179,19 +195,26 @@ class KeptInstance:
         record = self.record
         if not record.claims:
             return {}
-        ttls = {
-            ttl_name(self.key, STATUS, check_id): check.ttl
-            for check_id, check in record.claims[-1].service.named_checks().items()
-            if isinstance(check, TtlCheck) and self.reports[check_id].status is not Status.CRITICAL
-        }
+        ttls = {}
+        newest = record.claims[-1]
+        for check_id, check in newest.service.named_checks().items():
+            if isinstance(check, TtlCheck) and self.reports[check_id].status is not Status.CRITICAL:
+                ttls[ttl_name(self.key, STATUS, check_id)] = check.ttl
         if record.is_running:
-            for claim in record.blocks or record.claims:
-                if claim.is_block or claim.has_ttl_check:
+            # If there are blocks, the instance lives as long as they do, whatever the plain claim.
+            deciding_claims = record.blocks or record.claims
+            for claim in deciding_claims:
+                has_lease = claim.is_block or claim.has_ttl_check
+                if has_lease:
                     ttls[ttl_name(self.key, LEASE, claim.owner)] = self._lease_seconds(claim)
         return ttls
 
     def _lease_seconds(self, claim: Claim) -> float:
-        """Return a claim's TTL, or the newest claim's if that is longer, as a tool's may be."""
+        """Return the length of a claim's lease.
+
+        The newest claim defines the instance. If its checks have a longer TTL, that TTL therefore
+        applies to the older claims with TTL checks too.
+        """
         newest = self.record.claims[-1]
         if claim.has_ttl_check and newest.has_ttl_check:
             return max(ttl_of(claim.service), ttl_of(newest.service))
@@ -220,16 +243,19 @@ class KeptInstance:
 
     def is_listed_as(self, row: InstanceRow) -> bool:
         """Return whether the catalog shows exactly this instance's `listing`."""
-        if (listing := self.listing()) is None:
+        listing = self.listing()
+        if listing is None:
             return False
         service, states = listing
         if service != row.service:
             return False
-        return {state.id: state.clipped() for state in states} == row.states
+        expected_states = {state.id: state.clipped() for state in states}
+        return expected_states == row.states
 
     def publish(self) -> None:
-        """Write the instance's `listing` to the catalog, or remove it there."""
-        if (listing := self.listing()) is None:
+        """Write the instance's `listing` to the catalog, or remove it if it is not running."""
+        listing = self.listing()
+        if listing is None:
             if (self.node, self.service_id) in services_part().instance_rows:
                 services_part().deregister_service(self.node, self.service_id)
             remove_node_if_empty(self.node)
@@ -241,7 +267,10 @@ class KeptInstance:
 
 
 def ttl_name(key: str, kind: str, subject: str) -> str:
-    """Return the name of a TTL. Its subject is an owner or a check ID. No part has a line break."""
+    """Return the name of a timer. `subject` is the owner of a `LEASE`, or the check of a `STATUS`.
+
+    Line breaks separate the three components, because none of them can contain one.
+    """
     return f"{key}\n{kind}\n{subject}"
 
 
@@ -268,18 +297,26 @@ def node_name_of(service: Service) -> str:
     that two providers on one host do not replace each other.
     """
     has_default_id = service.id == service.name
-    port = f"-{service.port}" if has_default_id and service.port else ""
-    return f"at-{service.address.lower().replace(':', '-')}{port}"
+    host = service.address.lower().replace(":", "-")
+    if has_default_id and service.port:
+        return f"at-{host}-{service.port}"
+    return f"at-{host}"
 
 
 def ttl_of(service: Service) -> float:
-    """Return the seconds for which a heartbeat keeps a service."""
+    """Return the shortest TTL of a service's checks, or `BLOCK_TTL_SECONDS` if it has none."""
     ttls = (check.ttl for check in service.checks if isinstance(check, TtlCheck))
     return min(ttls, default=BLOCK_TTL_SECONDS)
 
 
 def add_node(service: Service, datacenter: str, *, node_id: str) -> None:
-    """Add the node of a kept instance; refuse a service that cannot be there."""
+    """Add the node of a kept instance, unless it exists. The rules of 0.11 pass no `node_id`.
+
+    Raises:
+        Refused: the service needs an agent, an agent has the node's name, or one of the service's
+            check IDs is already in use on the node.
+
+    """
     if reason := why_agent_is_needed(service):
         raise Refused(f"the servers cannot keep service {service.id!r}, because {reason}")
     services = services_part()
@@ -298,7 +335,7 @@ def add_node(service: Service, datacenter: str, *, node_id: str) -> None:
 
 
 def remove_node_if_empty(node: str) -> None:
-    """Remove the node of a kept instance after its last instance."""
+    """Remove a node that `add_node` has added, if no instance is left on it."""
     if not services_part().instance_rows.where("node", node, limit=1):
         services_part().deregister_node(node)
 

@@ -101,16 +101,19 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         """
         known = [instance for instance in self._matching(service_id) if instance.record.is_known]
         running = [instance for instance in known if instance.record.is_running]
-        names = {instance.key: instance.record.service_name for instance in running or known}
+        candidates = running or known
+        names = {instance.key: instance.record.service_name for instance in candidates}
         names |= self._old_names(service_id)
-        keys = (key for key, name in names.items() if default_ids or name != service_id)
-        return tuple(sorted(key for key in keys if caller().may_read("service", names[key])))
+        if not default_ids:
+            names = {key: name for key, name in names.items() if name != service_id}
+        readable = [key for key, name in names.items() if caller().may_read("service", name)]
+        return tuple(sorted(readable))
 
     @needs()
     def list_overrides(self, service_id: str = "") -> dict[str, Overrides]:
         """Return the maintenance and draining by `NODE/ID`, including those of absent instances.
 
-        An ID or a `NODE/ID` selects only the instances that have it.
+        If `service_id` is given, only the instances with that ID or that `NODE/ID` are included.
         """
         instances = self._matching(service_id) if service_id else self.instances.scan().values()
         by_key = {instance.key: instance.record.overrides for instance in instances}
@@ -127,6 +130,7 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         return len(self.claims) + kinds.count(LEASE)
 
     def _matching(self, service_id: str) -> Iterable[KeptInstance]:
+        """Return the instance with this `NODE/ID`, or else all instances with this ID."""
         if instance := self.instances.get(service_id):
             return [instance]
         return self.instances.where("service_id", service_id).values()
@@ -141,18 +145,24 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         if instance is not None and instance.record.is_known:
             return need_to_change(instance.node, instance.record.service_name)
         row = self._old_instance(key)
-        return ANY_WRITE if row is None else need_to_change(row.node, row.service.name)
+        if row is not None:
+            return need_to_change(row.node, row.service.name)
+        return ANY_WRITE  # there is no such instance, but the command still takes a log entry
 
     def _permissions_to_begin(self, service: Service) -> list[Need]:
+        """Do not let a provider use `begin` to bypass a subclass's own `register`."""
         if not is_standard(self, KeptServices.register):
             return [MANAGE]
         return self._permissions_to_register(service)
 
     def _permissions_to_renew_all(self, renewals: list[Renewal]) -> Iterable[Need]:
+        """Do not let a provider use `renew_all` to bypass a subclass's own `heartbeat`."""
         if not is_standard(self, KeptServices.heartbeat):
             return [MANAGE]
-        needed = dict.fromkeys(self._permissions_to_change(renewal.key) for renewal in renewals)
-        return needed or [ANY_WRITE]
+        if not renewals:
+            return [ANY_WRITE]
+        permissions = (self._permissions_to_change(renewal.key) for renewal in renewals)
+        return dict.fromkeys(permissions)  # without duplicates
 
     # What providers call.
 
@@ -205,7 +215,7 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     def heartbeat(
         self, key: str, report: Report, claim: str = "", written_at: int = ANY_INDEX
     ) -> bool:
-        """Take a heartbeat. Return false if the provider must write its claim again.
+        """Apply a heartbeat. Return false if the provider must write its claim again.
 
         Args:
             key: `NODE/ID` of the instance.
@@ -239,19 +249,23 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     def _take_heartbeat_of_block(
         self, instance: KeptInstance, report: Report, owner: str, written_at: int
     ) -> bool:
+        """Renew a block's claim. Return false if the block must write its claim again."""
         if owner in instance.record.revoked:
             raise not_registered(instance.key)
-        if (claim := self._current_claim(instance, owner, written_at)) is None:
+        claim = self._current_claim(instance, owner, written_at)
+        if claim is None:
             return False
-        self._renew(instance, [owner], report if claim.has_ttl_check else None)
+        check_report = report if claim.has_ttl_check else None
+        self._renew(instance, [owner], check_report)
         return True
 
     def _current_claim(self, instance: KeptInstance, owner: str, written_at: int) -> Claim | None:
         """Return a block's claim, unless it is gone or is not the one that the block last wrote."""
         claim = instance.record.claim_of(owner)
-        if claim is None or written_at not in (ANY_INDEX, self.blocks[owner].written_at):
+        if claim is None:
             return None
-        return claim
+        is_last_write = written_at in (ANY_INDEX, self.blocks[owner].written_at)
+        return claim if is_last_write else None
 
     # What a server writes for providers; see `catalog._agent.relay`. No session orders these
     # commands among the provider's own, so each must be harmless if it arrives late.
@@ -267,33 +281,37 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         if is_late:
             return None
         index = self.register(service, datacenter, holder, None)
-        self.superseded.stop(owner)
-        return Receipt(index, self.instances[key_of(service)].record.overrides)
+        self.superseded.stop(owner)  # `register` has started this timer, but no `begin` is pending
+        instance = self.instances[key_of(service)]
+        return Receipt(index, instance.record.overrides)
 
     @needs(_permissions_to_renew_all)
     @quorum.command
     @urgent
     def renew_all(self, renewals: list[Renewal]) -> list[bool]:
-        """Take each heartbeat that only restarts TTLs. Return false for those that would do more.
+        """Apply the heartbeats that only restart TTLs, and return whether each one was applied.
 
-        Under the rules of 0.11, and until its rows are converted, it finds no instance to renew.
+        None is applied under the rules of 0.11, or before the rows of 0.11 have been converted.
         """
         return [self._renew_if_unchanged(renewal) for renewal in renewals]
 
     def _renew_if_unchanged(self, renewal: Renewal) -> bool:
-        """Take a heartbeat and return true, unless it would do more than restart TTLs."""
+        """Apply a heartbeat and return true, unless it would do more than restart TTLs."""
         instance = self.instances.get(renewal.key)
         if instance is None or not instance.record.is_running:
             return False
-        if not (claims := self._claims_renewed_by(renewal, instance)):
+        claims = self._claims_renewed_by(renewal, instance)
+        if not claims:
             return False
         report = Report(renewal.status, renewal.output) if claims[0].has_ttl_check else None
-        if report is not None and instance.with_report(report) is not instance:
+        changes_checks = report is not None and instance.with_report(report) is not instance
+        if changes_checks:
             return False
         self._renew(instance, [claim.owner for claim in claims], report)
         return True
 
     def _claims_renewed_by(self, renewal: Renewal, instance: KeptInstance) -> list[Claim]:
+        """Return the sender's claim if it is a block, or else all claims with a TTL check."""
         if renewal.owner == PLAIN:
             return [claim for claim in instance.record.claims if claim.has_ttl_check]
         claim = self._current_claim(instance, renewal.owner, renewal.written_at)
@@ -333,11 +351,11 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     @quorum.command
     @urgent
     def extend(self, seconds: float) -> None:
-        """Give providers these seconds to reconnect, and then their TTL, or at least the usual one.
+        """Give providers `seconds` to reconnect, plus their TTL (at least `BLOCK_TTL_SECONDS`).
 
-        A TTL is extended only when it would end, so this costs nothing for providers that return in
-        time. That happens once between two renewals, so a dead provider expires however often this
-        is called.
+        A TTL is extended only when it would expire, so this costs nothing for providers that return
+        in time. Each TTL is extended at most once between two renewals, so a dead provider expires
+        however often this is called.
         """
         if self._follows_old_rules():
             self._old_extend(seconds)
@@ -346,10 +364,14 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
 
     @quorum.command
     def end_ttl(self, name: str) -> None:
-        """Let a claim or a status expire. As a command, it is undone if a reaction raises."""
+        """Let a claim or a check's status expire, unless `extend` has granted it more time.
+
+        This is a command so that its writes are rolled back if a reaction raises.
+        """
         key, kind, subject = name.split("\n")
         instance = self._instance(key)
-        if (ttl := instance.ttls().get(name)) is None:
+        ttl = instance.ttls().get(name)
+        if ttl is None:
             return  # another TTL of this tick has made it obsolete
         seconds_left = self.extended_until + max(ttl, BLOCK_TTL_SECONDS) - now().time
         is_extension_active = self.extended_until != NOT_EXTENDED and seconds_left > 0
@@ -363,7 +385,7 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
 
     @quorum.command
     def repair(self, key: str) -> None:
-        """Write an instance to the catalog again. As a command, it is undone if that fails."""
+        """Write an instance to the catalog again. This is a command so that failures roll back."""
         self._instance(key).publish()
 
     def next_expiry(self) -> float | None:
@@ -376,8 +398,8 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         expire_due_timers(self.ttls, self.end_ttl, _describe_timer)
         expire_due_timers(self.repairs, self.repair, _describe_timer)
         for key in self.absences.take_due():
-            self._store(KeptInstance(key))
-        self.superseded.take_due()
+            self._forget(key)
+        self.superseded.take_due()  # these timers only need to be removed
 
     # Reactions.
 
@@ -391,7 +413,11 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
                 self._put_record(row.key, record.release(row.owner))
 
     def _on_instance_changed(self, old: InstanceRow | None, new: InstanceRow | None) -> None:
-        """React to a write through `Services`: keep a removal or allowed tags, undo the rest."""
+        """React if somebody has changed a kept instance directly through `Services`.
+
+        A removal is accepted, and so are new tags if the provider allows that. Any other change is
+        undone after `REPAIR_SECONDS`.
+        """
         if old is None:
             return
         if new is None:
@@ -407,7 +433,10 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
             self.repairs.start(instance.key, REPAIR_SECONDS)
 
     def _on_restored(self, _shift: float) -> None:
-        """Restart all TTLs, and let providers return that have registered since the backup."""
+        """Restart all TTLs after a backup was restored.
+
+        Revocations are dropped, because their owners may have registered again since the backup.
+        """
         self._end_extension()  # the backup's time may be months ahead
         for instance in self.instances.scan().values():
             if instance.record.revoked:
@@ -418,6 +447,7 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     # Storage.
 
     def _instance(self, key: str) -> KeptInstance:
+        """Return the stored instance, or an empty one if there is none."""
         return self.instances.get(key) or KeptInstance(key)
 
     def _require_known(self, key: str) -> InstanceRecord:
@@ -427,12 +457,18 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         return record
 
     def _put_block(self, holder: Holder, block: Block) -> None:
-        if block.owner in self.blocks and self.blocks[block.owner].key != block.key:
-            self.blocks.pop(block.owner)  # it has moved to another address
+        """Write a block's row. If the block has moved to another address, end its former claim."""
+        has_moved = block.owner in self.blocks and self.blocks[block.owner].key != block.key
+        if has_moved:
+            self.blocks.pop(block.owner)
+        # With `begins`, `hold` creates the hold even if the block believes that it has one.
         self.blocks.hold(block.owner, block, evolve(holder, begins=True), ttl=inf)
 
     def _renew(self, instance: KeptInstance, owners: list[str], report: Report | None) -> None:
-        """Store an instance whose owners have shown that they live, with their report, if any."""
+        """Store an instance, and restart the leases of these owners.
+
+        With a `report`, also apply it to the checks, and restart their TTLs.
+        """
         record = instance.record.revive(owners)
         if record is not instance.record:
             instance = instance.with_record(record)
@@ -440,7 +476,8 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         if report is not None:
             instance = instance.with_report(report)
             names += [ttl_name(instance.key, STATUS, check_id) for check_id in instance.reports]
-        if instance is not self.instances.get(instance.key):
+        has_changed = instance is not self.instances.get(instance.key)
+        if has_changed:
             self._put(instance)
         ttls = instance.ttls()
         for name in names:
@@ -451,43 +488,55 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         """Take down the instances at a claim's address and port, if the caller may change them."""
         for other in self.instances.where("places", place_of(claim.service)).values():
             record = other.record.displace(claim)
-            if record is not other.record and caller().may(self._permissions_to_change(other.key)):
+            is_displaced = record is not other.record
+            if is_displaced and caller().may(self._permissions_to_change(other.key)):
                 self._put(other.with_record(record))
 
     def _put_record(self, key: str, record: InstanceRecord) -> None:
         self._put(self._instance(key).with_record(record))
 
     def _put(self, instance: KeptInstance) -> None:
-        """Store an instance, and show consumers what has changed."""
+        """Store an instance, and publish it in the catalog."""
         self._store(instance)
         instance.publish()
 
     def _store(self, instance: KeptInstance) -> None:
-        """Write an instance's row, and let its timers and the rows of its blocks follow."""
+        """Write an instance's row, and update its timers and its blocks, but not the catalog."""
         key = instance.key
         record = instance.record
         before = self._instance(key)
         self._update_ttls(before, instance)
         self.instances.put(key, instance)
-        for owner in sorted(_owners_of(before.record) - _owners_of(record)):
+        former_owners = _owners_of(before.record) - _owners_of(record)
+        for owner in sorted(former_owners):
             self.blocks.pop(owner)
         if record.is_running:
             self.absences.stop(key)
         elif record.is_known or record.revoked:
-            self._remember(key, OVERRIDES_SECONDS if record.overrides else DOWN_SECONDS)
+            seconds = OVERRIDES_SECONDS if record.overrides else DOWN_SECONDS
+            self._remember(key, seconds)
         else:
             self.instances.pop(key)
             self.absences.stop(key)
 
     def _remember(self, key: str, seconds: float) -> None:
-        """Keep an instance that does not run for some time; see `REMEMBERED_MAX`."""
-        if key not in self.absences.by_name and len(self.absences.by_name) >= REMEMBERED_MAX:
-            (evicted,) = self.absences.by_time.scan(limit=1).values()
-            self._store(KeptInstance(evicted))
+        """Keep an instance that is not running for `seconds`; see also `REMEMBERED_MAX`."""
+        remembered = self.absences.by_name
+        needs_room = key not in remembered and len(remembered) >= REMEMBERED_MAX
+        if needs_room:
+            (next_to_expire,) = self.absences.by_time.scan(limit=1).values()
+            self._forget(next_to_expire)
         self.absences.start(key, seconds)
 
+    def _forget(self, key: str) -> None:
+        """Remove an instance with its timers and blocks, by storing an empty one in its place."""
+        self._store(KeptInstance(key))
+
     def _update_ttls(self, before: KeptInstance, after: KeptInstance) -> None:
-        """Start the new TTLs, and stop the obsolete ones. The others keep their beginning."""
+        """Start the new TTLs, and stop the obsolete ones.
+
+        A new provider restarts all TTLs. Otherwise each keeps its start, even with a new length.
+        """
         old = before.ttls()
         new = after.ttls()
         is_same_provider = before.record.generation == after.record.generation
@@ -503,6 +552,7 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
                 self.ttls.start_lease(name, max(0.0, seconds_left))
 
     def _restart_ttl(self, name: str, ttl: float) -> None:
+        """Start a TTL afresh, which also allows it to be extended again."""
         self.ttls.start_lease(name, ttl)
         if name in self.extended:
             self.extended.pop(name)
@@ -532,18 +582,20 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
 def is_standard(part: object, command: Callable[..., object]) -> bool:
     """Return whether a part has not overridden this command of `KeptServices`.
 
-    An override must see each call, and may need more permissions. So no server uses `begin` or
-    `renew_all` in its place, and no provider may.
+    An override must see each call, and may need more permissions. So neither servers nor providers
+    may then use the shortcuts `begin` and `renew_all` in place of that command.
     """
     return getattr(type(part), command.__name__, None) is command
 
 
 def _describe_timer(name: str) -> str:
-    """Name the instance of a timer, whose name is a key or a `ttl_name`, for the log."""
+    """Describe a timer's instance for a log message. `name` is a key or a `ttl_name`."""
     key, *_ = name.splitlines()
     return f"instance {key!r}"
 
 
 def _owners_of(record: InstanceRecord) -> set[str]:
-    """Return the blocks that a record mentions."""
-    return {*record.revoked, *(claim.owner for claim in record.claims)} - {PLAIN}
+    """Return the owners of a record's blocks, including those whose claims were revoked."""
+    owners = {claim.owner for claim in record.claims}
+    owners.update(record.revoked)
+    return owners - {PLAIN}

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from math import inf
 from operator import attrgetter
-from typing import Final
+from typing import Any, Final
 
 from attrs import Factory, define, evolve, frozen
 
@@ -68,7 +68,7 @@ class OldClaim(PartRow):
 
     @property
     def service_id(self) -> str:
-        """The index key for finding an instance without its node."""
+        """The ID of the instance on its node. `OldKeptServices.claims` is indexed by it."""
         return self.service.id
 
 
@@ -110,12 +110,14 @@ class OldKeptServices:
     def _old_register(
         self, service: Service, datacenter: str, holder: Holder | None, report: Report | None
     ) -> int:
+        """Write the claim of a block or, if there is no `holder`, the plain claim."""
         name = key_of(service) if holder is None else quorum.caller_of(holder.id)
         index = now().index
         if name in self.claims and self.claims[name].key != key_of(service):
             self.claims.pop(name)  # a block has changed its address
         add_node(service, datacenter, node_id="")
-        old = None if holder is None or holder.begins else self.claims.get(name)
+        is_repetition = holder is not None and not holder.begins
+        old = self.claims.get(name) if is_repetition else None
         if old is not None and old.is_revoked:
             raise not_registered(old.key)
         registered_at = index if old is None else old.registered_at
@@ -123,7 +125,8 @@ class OldKeptServices:
             service, is_block=holder is not None, registered_at=registered_at, written_at=index
         )
         if holder is None:
-            self.claims.put(name, claim, ttl=ttl_of(service) if service.checks else inf)
+            ttl = ttl_of(service) if service.checks else inf
+            self.claims.put(name, claim, ttl=ttl)
         else:
             self.claims.hold(name, claim, evolve(holder, begins=True), ttl=ttl_of(service))
         self._renew_old_claim(name)
@@ -131,15 +134,22 @@ class OldKeptServices:
         return index
 
     def _old_heartbeat(self, key: str, report: Report, claim: str, written_at: int) -> bool:
+        """Renew the named claim, or all claims of the instance if `claim` is empty.
+
+        Returns false if the provider must write its claim again.
+        """
         claims = self.claims.where("key", key)
         if claim:
-            if claim not in claims or written_at not in (ANY_INDEX, claims[claim].written_at):
+            is_current = claim in claims and written_at in (ANY_INDEX, claims[claim].written_at)
+            if not is_current:
                 return False
             if claims[claim].is_revoked:
                 raise not_registered(key)
-        if (row := self._old_instance(key)) is None:
+        row = self._old_instance(key)
+        if row is None:
             return False
-        for name in [claim] if claim else claims:
+        renewed_names = [claim] if claim else list(claims)
+        for name in renewed_names:
             self._renew_old_claim(name)
         ttl_checks = (state for state in row.checks if state.kind == TtlCheck.KIND)
         if any(state.status != report.status for state in ttl_checks):
@@ -166,8 +176,10 @@ class OldKeptServices:
             self._start_extension(seconds)
 
     def _old_names(self, service_id: str) -> dict[str, str]:
-        """Return the service's name by `NODE/ID` for each instance that `find` may return."""
-        claims = self.claims.where("key", service_id) or self.claims.where("service_id", service_id)
+        """Return `{NODE/ID: service name}` for the instances with this `NODE/ID` or this ID."""
+        claims = self.claims.where("key", service_id)
+        if not claims:
+            claims = self.claims.where("service_id", service_id)
         return {claim.key: claim.service.name for claim in claims.values() if not claim.is_revoked}
 
     # The former reactions.
@@ -177,7 +189,7 @@ class OldKeptServices:
         if others := self._live_claims(row.key):
             was_last_block = row.is_block and not any(other.is_block for other in others)
             if was_last_block and not row.is_revoked:
-                self.claims.pop(row.key)  # the provider has stopped, whoever called `register`
+                self.claims.pop(row.key)  # the provider has stopped, so the plain claim ends too
             else:
                 self._write_old_instance(row.key, retag=True)
             return
@@ -194,9 +206,11 @@ class OldKeptServices:
         claims = self.claims.where("key", key)
         for name, claim in claims.items():
             self.claims.put(name, evolve(claim, is_revoked=True))
-        if key in claims:  # that of `register`, which may have no TTL
+        # The plain claim is named by the instance's key. It may have had no TTL, but must expire.
+        if key in claims:
             self.claims.put(key, self.claims[key], ttl=ttl_of(old.service))
-        if claims.keys() == {key}:
+        has_only_plain_claim = claims.keys() == {key}
+        if has_only_plain_claim:
             self.overrides.pop(key)
 
     # The conversion.
@@ -206,23 +220,21 @@ class OldKeptServices:
         return bool(self.claims or self.overrides)
 
     def _take_old_rows(self) -> tuple[list[KeptInstance], list[tuple[Holder, Block]]]:
-        """Remove all rows without any reaction, and return what they mean under the new rules."""
-        keys = sorted({claim.key for claim in self.claims.values()} | self.overrides.keys())
+        """Remove the rows of 0.11, and return the equivalent instances and blocks."""
+        claimed_keys = {claim.key for claim in self.claims.values()}
+        keys = sorted(claimed_keys | self.overrides.keys())
         instances = [self._converted(key) for key in keys]
         blocks = []
         for hold in self.claims.holds.scan().values():
             claim = self.claims[hold.key]
             if claim.is_block:
                 blocks.append((hold.holder, Block(hold.key, claim.key, claim.written_at)))
-        for table in (self.claims, self.overrides):
-            for holder in table.holds.scan():
-                table.holds.pop(holder)
-                table.timers.stop(holder)
-            for name in table.rows.scan():
-                table.rows.pop(name)
+        _clear_without_reactions(self.claims)
+        _clear_without_reactions(self.overrides)
         return instances, blocks
 
     def _converted(self, key: str) -> KeptInstance:
+        """Return the `KeptInstance` that is equivalent to an instance's rows of 0.11."""
         claims = []
         revoked = []
         for name, old in self.claims.where("key", key).items():
@@ -230,7 +242,7 @@ class OldKeptServices:
             if old.is_revoked:
                 revoked.append(owner)
             else:
-                claims.append(Claim(old.service, owner, old.registered_at))
+                claims.append(Claim(old.service, owner, rank=old.registered_at))
         claims.sort(key=attrgetter("rank"))
         old_overrides = self._overrides_of(key)
         overrides = Overrides(
@@ -250,7 +262,9 @@ class OldKeptServices:
             self._start_old_lease(holder, hold.ttl)
 
     def _start_old_lease(self, holder: str, seconds: float) -> None:
-        self.claims.timers.start_lease(holder, max(seconds, self.extended_until - now().time))
+        """Start a lease that lasts `seconds`, or until the extension ends if that is later."""
+        extension_seconds = self.extended_until - now().time
+        self.claims.timers.start_lease(holder, max(seconds, extension_seconds))
 
     def _is_current(self, holder: Holder) -> bool:
         """Return whether a block has a claim, and has not written it again since this attempt."""
@@ -263,7 +277,9 @@ class OldKeptServices:
         return [claim for claim in self.claims.where("key", key).values() if not claim.is_revoked]
 
     def _old_instance(self, key: str) -> InstanceRow | None:
-        if not (claims := self._live_claims(key)):
+        """Return an instance's row in the catalog; `None` if it has no row or no live claim."""
+        claims = self._live_claims(key)
+        if not claims:
             return None
         service = claims[0].service
         return services_part().instance_rows.get((node_name_of(service), service.id))
@@ -272,6 +288,7 @@ class OldKeptServices:
         return self.overrides.get(key) or OldOverrides()
 
     def _override(self, key: str, overrides: OldOverrides) -> int:
+        """Store an instance's overrides, show them in the catalog, and return the index."""
         if self._old_instance(key) is None:
             raise not_registered(key)
         self.overrides.put(key, overrides, ttl=inf)
@@ -281,16 +298,22 @@ class OldKeptServices:
     def _write_old_instance(
         self, key: str, report: Report | None = None, *, retag: bool = False
     ) -> None:
-        """Write the newest claim's definition to `Services`. Known checks keep their status."""
-        service = max(self._live_claims(key), key=lambda claim: claim.registered_at).service
+        """Write the newest claim's definition to `Services`.
+
+        All checks get the status of `report`. Without a report, existing checks keep their status.
+        `retag` is passed on to `Services.sync`.
+        """
+        newest = max(self._live_claims(key), key=attrgetter("registered_at"))
+        service = newest.service
         old = self._old_instance(key)
         old_states = {} if old is None else old.states
         overrides = self._overrides_of(key)
         states = []
         for check_id, check in service.named_checks().items():
             state = CheckState.begin(check_id, check, service.name)
-            if last := report or old_states.get(check_id):
-                state = evolve_unchecked(state, status=last.status, output=last.output)
+            result = report or old_states.get(check_id)
+            if result is not None:
+                state = evolve_unchecked(state, status=result.status, output=result.output)
             states.append(state)
         if overrides.maintenance is not None:
             states.append(maintenance_check(service.id, overrides.maintenance))
@@ -300,7 +323,18 @@ class OldKeptServices:
         self._keep_overrides(key, inf)
 
     def _keep_overrides(self, key: str, seconds: float) -> None:
-        if (overrides := self._overrides_of(key)) == OldOverrides():
+        """Let an instance's overrides expire in `seconds`, or remove them now if they are empty."""
+        overrides = self._overrides_of(key)
+        if overrides == OldOverrides():
             self.overrides.pop(key)
         else:
             self.overrides.put(key, overrides, ttl=seconds)
+
+
+def _clear_without_reactions(table: KeptTable[Any]) -> None:
+    """Empty a table. Unlike `KeptTable.pop`, this does not announce the removals."""
+    for holder in table.holds.scan():
+        table.holds.pop(holder)
+        table.timers.stop(holder)
+    for name in table.rows.scan():
+        table.rows.pop(name)

@@ -49,15 +49,19 @@ class RegistrationSteps:
     def write(self, *, only_new: bool) -> bool:
         """Run all steps at once. Return False, with nothing changed, if they must run singly.
 
-        With `only_new`, they must create the instance and all its checks, as `values` assumes.
+        With `only_new`, this succeeds only if the steps create the instance and all of its checks,
+        as `values` assumes.
         """
         services = registry().services
         first = self.first
         if type(services) is not Services:  # a subclass may override the commands of the steps
             return False
-        if only_new and (first.cas or first.service.checks):
-            return False
-        cas = 0 if only_new else first.cas
+        cas = first.cas
+        if only_new:
+            expects_existing_instance = bool(first.cas)
+            if expects_existing_instance or first.service.checks:
+                return False
+            cas = 0  # the instance must not exist
         try:
             self._write(services, cas)
         except Refused:
@@ -66,7 +70,7 @@ class RegistrationSteps:
 
     @quorum.command
     def _write(self, services: Services, cas: int | None) -> None:
-        """This is a command, so that the write is undone if a reaction refuses it."""
+        """Write the service with its checks. This is a command so that a refusal rolls it back."""
         first = self.first
         services._register(  # noqa: SLF001 - hidden from clients
             first.node, first.service, self.checks, cas=cas, keep_checks=first.keep_checks

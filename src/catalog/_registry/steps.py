@@ -42,6 +42,7 @@ class _Step:
     def needs(self, _earlier: Sequence[_Step]) -> list[Need]:
         """Return the permissions for this step, in the state before the whole transaction."""
         method, part, arguments = self._call()
+        # `Transactions.apply` requires `ANY_WRITE` itself if no step needs a specific write access.
         return [need for need in needs_of(method, part, arguments) if need != ANY_WRITE]
 
     def run(self) -> tuple[Value, ...]:
@@ -51,6 +52,7 @@ class _Step:
         return self._written_values()
 
     def _written_values(self) -> tuple[Value, ...]:
+        """Return the values that the step reports after it has run."""
         return ()
 
     def _call(self) -> tuple[Callable[..., Any], object, dict[str, Any]]:
@@ -90,8 +92,11 @@ class _KeyStep(_Step):
         return entry
 
     def _written_values(self) -> tuple[Value, ...]:
+        """Return the key's entry without its value, or nothing if the key does not exist."""
         entry = self._entry()
-        return () if entry is None else (evolve_unchecked(entry, value=b""),)
+        if entry is None:
+            return ()
+        return (evolve_unchecked(entry, value=b""),)
 
 
 @frozen
@@ -164,11 +169,13 @@ class ReadKey(_KeyRead):
         return [] if self.required else [Need("key", READ, self.key)]
 
     def run(self) -> tuple[Value, ...]:
-        """Return the key."""
+        """Return the key's entry, or nothing if the key is missing and not `required`."""
         entry = self._entry()
-        if entry is None and self.required:
+        if entry is not None:
+            return (entry,)
+        if self.required:
             raise Refused(f"key {self.key!r} does not exist", UNKNOWN_KEY)
-        return () if entry is None else (entry,)
+        return ()
 
 
 @frozen
@@ -178,7 +185,7 @@ class ReadTree(_Read):
     prefix: str = ""
 
     def run(self) -> tuple[Value, ...]:
-        """Return the keys."""
+        """Return the entries of all keys under the prefix."""
         return tuple(registry().keys.entries.starting_with(self.prefix).values())
 
 
@@ -189,7 +196,7 @@ class ExpectIndex(_KeyRead):
     index: int
 
     def run(self) -> tuple[Value, ...]:
-        """Compare the index."""
+        """Return the key's entry without its value; raise `Refused` if its index differs."""
         check_cas(self.index, self._entry(), "key %r", self.key)
         return self._written_values()
 
@@ -201,7 +208,7 @@ class ExpectHolder(_KeyRead):
     session: str = field(validator=check_name)
 
     def run(self) -> tuple[Value, ...]:
-        """Compare the holder."""
+        """Return the key's entry without its value; raise `Refused` if its holder differs."""
         require_holder(self.key, self._entry(), self.session)
         return self._written_values()
 
@@ -211,7 +218,7 @@ class ExpectAbsent(_KeyRead):
     """Abort the transaction if the key exists."""
 
     def run(self) -> tuple[Value, ...]:
-        """Look for the key."""
+        """Raise `Refused` if the key exists."""
         if self._entry() is not None:
             raise Refused(f"key {self.key!r} exists", Refusal.CONFLICT)
         return ()
@@ -303,14 +310,16 @@ class RegisterCheck(_CatalogWrite):
     def needs(self, earlier: Sequence[_Step]) -> list[Need]:
         """Let the step that registers a new service authorize its new checks too."""
         wanted = super().needs(earlier)
-        # Only the node's permission is asked for if neither the service nor the check exists yet.
-        if [need.resource for need in wanted] == ["node"]:
+        # The command needs only the node's permission if neither the service nor the check exists.
+        needs_only_node = [need.resource for need in wanted] == ["node"]
+        if needs_only_node:
             for step in reversed(earlier):
                 if isinstance(step, RegisterService) and self._belongs_to(step):
                     return [need_to_change(self.node, step.service.name)]
         return wanted
 
     def _belongs_to(self, step: RegisterService) -> bool:
+        """Return whether this check is for the instance that `step` registers."""
         return step.node.lower() == self.node.lower() and step.service.id == self.service_id
 
     def _written_values(self) -> tuple[Value, ...]:

@@ -53,33 +53,40 @@ class TableListing:
     @needs()
     def tables(self) -> tuple[TableSummary, ...]:
         """List the tables that the caller may read."""
-        return tuple(
-            TableSummary(table.name, table.owner.__name__, len(rows), _fields_of(table.row_type))
-            for table in _tables_of(registry())
-            if (rows := _visible_rows(table)) is not None
-        )
+        summaries = []
+        for table in _tables_of(registry()):
+            rows = _visible_rows(table)
+            if rows is not None:
+                fields = _fields_of(table.row_type)
+                summaries.append(TableSummary(table.name, table.owner.__name__, len(rows), fields))
+        return tuple(summaries)
 
     @needs()
     def rows(self, name: str, field: str = "", value: str = "") -> dict[str, bytes]:
-        """Return `{key: CBOR-encoded row}`, optionally only where `field` equals `value`."""
+        """Return `{key: CBOR-encoded row}` for the rows of a table that the caller may read.
+
+        If `field` is given, only rows in which it matches `value` are returned. The field `key`
+        stands for the row's key.
+        """
         table = next((table for table in _tables_of(registry()) if table.name == name), None)
         rows = None if table is None else _visible_rows(table)
         if table is None or rows is None:
             raise Refused(f"the servers have no table {name!r} that you may read", UNKNOWN_TABLE)
-        if field not in ("", "key", *_fields_of(table.row_type)):
+        if field and field not in ("key", *_fields_of(table.row_type)):
             raise ValueError(f"table {name!r} has no field {field!r}")
         form = quorum.Form(table.row_type)
         return {
             str(key): cbor2.dumps(form.plain(row))
             for key, row in rows.items()
-            if not field or _matches(key if field == "key" else getattr(row, field), value)
+            if not field or _matches(_field_value(key, row, field), value)
         }
 
 
 def _tables_of(part: object, prefix: str = "") -> Iterator[_TableInfo]:
     """Yield the tables in a part and in its nested parts, except those that are built in."""
     kind = type(part)
-    if kind.__module__.startswith(("catalog.", "quorum.")) or getattr(kind, "is_built_in", False):
+    is_library_class = kind.__module__.startswith(("catalog.", "quorum."))
+    if is_library_class or getattr(kind, "is_built_in", False):
         return
     for name in _fields_of(kind):
         value = getattr(part, name)
@@ -97,11 +104,19 @@ def _visible_rows(table_info: _TableInfo) -> dict[Any, Any] | None:
     rows = table_info.table.scan()
     if reader.may(MANAGE):
         return rows
-    visible = {key: reader.visible(row) for key, row in rows.items() if hasattr(row, "visible_to")}
-    return {key: row for key, row in visible.items() if row is not None} or None
+    views = {key: reader.visible(row) for key, row in rows.items() if hasattr(row, "visible_to")}
+    visible = {key: row for key, row in views.items() if row is not None}
+    if not visible:
+        return None
+    return visible
+
+
+def _field_value(key: object, row: object, field: str) -> object:
+    return key if field == "key" else getattr(row, field)
 
 
 def _fields_of(kind: Any) -> tuple[str, ...]:
+    """Return the field names of an attrs class or a dataclass. Other types have none."""
     if attrs.has(kind):
         return tuple(attrs.fields_dict(kind))
     if dataclasses.is_dataclass(kind):
@@ -110,6 +125,6 @@ def _fields_of(kind: Any) -> tuple[str, ...]:
 
 
 def _matches(actual: object, expected: str) -> bool:
-    """Return whether a value, or one of its members, is written as `expected`."""
+    """Return whether `expected` is the `str` of a value, or of one of the value's members."""
     members = actual if isinstance(actual, tuple | frozenset) else ()
     return expected in map(str, (actual, *members))

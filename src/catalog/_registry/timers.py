@@ -47,7 +47,10 @@ class Timers:
     by_time: Table[tuple[float, str], str] = Factory(Table)
 
     def start(self, name: str, seconds: float, then: float = 0.0) -> None:
-        """Set a deadline `seconds` from now, replacing any with the same name."""
+        """Set a deadline `seconds` from now, replacing any with the same name.
+
+        `then` is the length of a lease's second half, or 0 for an ordinary deadline.
+        """
         if (old := self.by_name.get(name)) is not None:
             self.by_time.pop((old.due, name))
         due = now().time + seconds
@@ -55,7 +58,7 @@ class Timers:
         self.by_time.put((due, name), name)
 
     def start_lease(self, name: str, seconds: float) -> None:
-        """Set a deadline that a paused leader cannot exhaust."""
+        """Set a deadline in two halves, so that a pause of the leader can use up only the first."""
         self.start(name, seconds / 2, then=seconds / 2)
 
     def stop(self, name: str) -> None:
@@ -73,10 +76,13 @@ class Timers:
         return next((due for due, _ in self.by_time.scan(limit=1)), None)
 
     def take_due(self) -> list[str]:
-        """Remove the deadlines that have passed, and return their names."""
+        """Remove the deadlines that have passed, and return their names.
+
+        A lease whose first half has passed is not returned, but begins its second half.
+        """
         names = []
-        just_after_now = nextafter(now().time, inf)
-        for name in self.by_time.scan(stop=(just_after_now, "")).values():
+        first_future_key = (nextafter(now().time, inf), "")
+        for name in self.by_time.scan(stop=first_future_key).values():
             timer = self.by_name[name]
             if timer.is_first_half:
                 self.start(name, timer.then)
@@ -98,7 +104,7 @@ def expire_due_timers(
         try:
             end(name)
         except (MemoryError, RecursionError, ImportError, OSError):
-            raise  # other servers may not have this error
+            raise  # these may occur on this server only, so handling them would make it diverge
         except Exception as error:  # noqa: BLE001 - it comes from the application's reaction
             text = "%(subject)s cannot expire: %(error)s"
             log_event(WARNING, "expiry_refused", text, subject=describe(name), error=repr(error))

@@ -129,18 +129,22 @@ class Cluster:
 
     def start_soon(self, name: str, registry: MakeRegistry | None = None) -> None:
         """Start a node as `start` does, without waiting for it."""
-        machine = self._machines.get(name) or self._add_machine(name)
-        if machine.scope is None:
-            machine.registry = registry or machine.registry
-            machine.scope = trio.CancelScope()
-            machine.ended = trio.Event()
-            self._nursery.start_soon(self._run, machine, machine.scope)
+        if name not in self._machines:
+            self._add_machine(name)
+        machine = self._machines[name]
+        if machine.scope is not None:
+            return  # it is already running
+        if registry is not None:
+            machine.registry = registry
+        machine.scope = trio.CancelScope()
+        machine.ended = trio.Event()
+        self._nursery.start_soon(self._run, machine, machine.scope)
 
     async def crash(self, name: str) -> None:
         """Stop a node without notifying the others. Only a server's data survives."""
         machine = self._machines[name]
         if machine.scope is None:
-            return
+            return  # it is not running
         agent = self.nodes.get(name)
         if agent is not None and agent.raft is not None:
             self.compare()
@@ -164,6 +168,7 @@ class Cluster:
         registry_type = type(self._registry())
         random = Random(self._random.getrandbits(64))
         async with background_tasks() as nursery:
+            # A client has no node name and no cluster name, so no partition includes it.
             connections = self._network.connections("", Handshake("", ""), nursery)
             agent = RemoteAgent(
                 connections,
@@ -220,7 +225,7 @@ class Cluster:
                 if all(server.raft.statistics().compared >= goal for server in self.servers):
                     return
                 await trio.sleep(POLL_SECONDS)
-        # Without a quorum, the servers compare nothing themselves.
+        # The servers have not compared their states, as happens without a quorum, so do it here.
         replicas = [server.replica for server in self.servers if server.raft.applied_index == goal]
         digests = {replica._session.machine.state_digest() for replica in replicas}  # noqa: SLF001
         if len(digests) > 1:
@@ -235,13 +240,15 @@ class Cluster:
                     f"clock, random numbers, the order of a set, or state outside the registry"
                 )
 
-    def _add_machine(self, name: str) -> _Machine:
+    def _add_machine(self, name: str) -> None:
         """Create the address, the settings and the disk of a new node."""
-        address = self._seeds.get(name) or self._network.add(name)
+        is_seed = name in self._seeds
+        address = self._seeds[name] if is_seed else self._network.add(name)
+        bootstrap_expect = len(self._seeds) if is_seed else 0
         config = AgentConfig(
             name,
             server=name.startswith("s"),
-            bootstrap_expect=len(self._seeds) if name in self._seeds else 0,
+            bootstrap_expect=bootstrap_expect,
             node_id=str(UUID(int=self._random.getrandbits(128), version=4)),
             bind=format_address(address),
             join=[format_address(seed) for seed in self._seeds.values() if seed != address],
@@ -251,12 +258,10 @@ class Cluster:
             autopilot=AutopilotConfig(interval=2.0),
         )
         config = self._configure(config)
-        if config.server:  # its simulated disk stands for a `data_dir`
+        if config.server:  # behave like a real server, which has a `data_dir`
             config = evolve(config, gossip=evolve(config.gossip, crash_detection=False))
         disk = _Disk(None, BootstrapState(name, config.cluster))
-        machine = _Machine(config, address, disk, self._registry)
-        self._machines[name] = machine
-        return machine
+        self._machines[name] = _Machine(config, address, disk, self._registry)
 
     async def _run(self, machine: _Machine, scope: trio.CancelScope) -> None:
         """Run a node until it crashes or leaves the cluster."""
@@ -322,7 +327,8 @@ async def open_cluster(
     voters = [f"s{number + 1}" for number in range(servers)]
     names = [*voters, *(f"c{number + 1}" for number in range(clients))]
     is_virtual = isinstance(trio.lowlevel.current_clock(), trio.testing.MockClock)
-    with without_threads() if is_virtual else nullcontext(), _raising_logged_faults():
+    thread_context = without_threads() if is_virtual else nullcontext()
+    with thread_context, _raising_logged_faults():
         async with background_tasks() as nursery:
             cluster = Cluster(
                 nursery,
@@ -341,7 +347,8 @@ async def open_cluster(
             await cluster.leader()
             yield cluster
             await cluster.wait_compared()
-            for server in cluster.servers:  # or the leader would wait for a successor
+            # Crash the servers, because a leader that stops cleanly would wait for a successor.
+            for server in cluster.servers:
                 simulate_crash(server.raft)
 
 
@@ -353,14 +360,17 @@ async def _wait_until(condition: Callable[[], bool], problem: str) -> None:
 
 @contextmanager
 def _raising_logged_faults() -> Iterator[None]:
-    """Fail for an exception that a node has logged and survived, as in an offered method."""
+    """Raise `AssertionError` on exit if a node has logged an exception during the block.
+
+    A node survives some exceptions, such as those of an offered method, so a test would miss them.
+    """
     faults: list[tuple[logging.LogRecord, BaseException | None]] = []
 
     def record_fault(record: logging.LogRecord) -> bool:
         if record.exc_info and record.levelno >= logging.ERROR:
             _, error, _ = record.exc_info
             faults.append((record, error))
-        return True
+        return True  # as a logging filter, it lets every record pass
 
     log = logging.getLogger("catalog")
     log.addFilter(record_fault)

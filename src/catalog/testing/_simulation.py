@@ -82,10 +82,13 @@ def simulate(
     succeeded: list[set[str]] = []  # the names of the commands that have succeeded, per server
 
     async def record_commands(agent: Agent) -> None:
+        """Remember the set to which a server adds the name of each command that succeeds."""
         server = await agent.node.wait_server()
         succeeded.append(server.replica._session.machine.succeeded)  # noqa: SLF001
 
     async def play(run: Run) -> None:
+        """Run the workload under the faults of one seed, then let the cluster heal and check it."""
+
         async def work(agent: Agent) -> None:
             agent.nursery.start_soon(record_commands, agent)
             await run.repeat(partial(workload, agent), pause=PAUSE_SECONDS)
@@ -114,7 +117,8 @@ def simulate(
                     run.fail(f"Outcome: {describe(error)}", error)
 
     counts = run_seeds(play, seeds, expected=EXPECTED)
-    _require_tested_commands(registry, set[str]().union(*succeeded))
+    succeeded_anywhere = {name for names in succeeded for name in names}
+    _require_tested_commands(registry, succeeded_anywhere)
     return counts
 
 
@@ -145,6 +149,7 @@ class _Target:
         self.cluster.start_soon(name)
 
     def partition(self, names: Sequence[str]) -> str:
+        """Isolate these nodes, sometimes in only one direction, and return a description."""
         one_way = self.run.random.random() < ONE_WAY_PROBABILITY
         self.cluster.partition(*names, one_way=one_way)
         return describe_partition(names, one_way=one_way)
