@@ -383,7 +383,7 @@ class AccessServer:
     async def _fetch_cluster_id(self, datacenter: str) -> str:
         """Return the part of a data centre's cluster ID that a recovery keeps."""
         info: AgentInfo = await self._call_primary(datacenter, AgentStatus.info)
-        cluster_id = info.epoch or ""  # an agent that runs no server reports none
+        cluster_id = info.epoch or ""  # the agent may not know the ID yet
         original_id, _ = split_id(cluster_id)
         return original_id
 
