@@ -31,12 +31,15 @@ MUST_HAPPEN = (
 def test_invariants_hold_and_all_features_are_exercised():
     """The seeds exercise every checked property."""
     counts: Counter[str] = Counter()
-    for seed in (1, 2):
+    for seed in range(1, 9):  # about two are needed, but the draws change with the code
         report = run(seed, seconds=30.0)
         counts += report.counts
+        missing = [name for name in MUST_HAPPEN if not counts[name]]
 
         assert [] == report.violations
-    assert [] == [name for name in MUST_HAPPEN if not counts[name]]
+        if seed >= 2 and not missing:
+            break
+    assert [] == missing
 
 
 @pytest.mark.long

@@ -123,7 +123,7 @@ def _stored_node_name(node: str) -> str:
     return name
 
 
-def nearest_first(values: Iterable[OnNode], near: str) -> tuple[OnNode, ...]:
+def nearest_first(found: Iterable[OnNode], near: str) -> tuple[OnNode, ...]:
     """Sort values by the distance of their nodes from the node `near`, in a query or a command.
 
     Nodes without a coordinate come last, in their original order. Coordinates change constantly, so
@@ -131,16 +131,16 @@ def nearest_first(values: Iterable[OnNode], near: str) -> tuple[OnNode, ...]:
     coordinate.
     """
     if not near:
-        return tuple(values)
+        return tuple(found)
     part: Coordinates | None = getattr(registry(), "coordinates", None)
     if part is None:
-        return tuple(values)
+        return tuple(found)
     here = part.rows.get(near)
     if here is None:
-        return tuple(values)
+        return tuple(found)
 
     def distance(row: OnNode) -> float:
         there = part.rows.get(row.node.name)
         return inf if there is None else here.distance(there)
 
-    return tuple(sorted(values, key=distance))
+    return tuple(sorted(found, key=distance))

@@ -28,7 +28,13 @@ from catalog._registry.kept_rows import Holder, PartRow
 from catalog._registry.services.checks import Status, TtlCheck
 from catalog._registry.services.part import UNKNOWN_SERVICE, Services
 from catalog._registry.services.tables import InstanceRow
-from catalog._registry.services.values import RAFT, CheckState, Node, Service, maintenance_check
+from catalog._registry.services.values import (
+    RAFT,
+    CheckState,
+    Node,
+    Service,
+    service_maintenance_check,
+)
 from catalog.errors import Refusal, Refused
 
 # These are part of the replicated behaviour, so they must not change.
@@ -236,7 +242,7 @@ class KeptInstance:
         if record.blocks and not service.checks:
             states.append(CheckState.begin(f"service:{service.id}", BLOCK_CHECK, service.name))
         if record.overrides.maintenance is not None:
-            states.append(maintenance_check(service.id, record.overrides.maintenance))
+            states.append(service_maintenance_check(service.id, record.overrides.maintenance))
         if self.tags is not None and service.enable_tag_override:
             service = evolve_unchecked(service, tags=self.tags)
         return service, tuple(states)

@@ -42,7 +42,7 @@ from catalog._registry.kept_instance import (
 from catalog._registry.kept_rows import Holder, KeptTable, PartRow
 from catalog._registry.services.checks import TtlCheck
 from catalog._registry.services.tables import InstanceRow
-from catalog._registry.services.values import CheckState, Service, maintenance_check
+from catalog._registry.services.values import CheckState, Service, service_maintenance_check
 
 NOT_EXTENDED: Final = 0.0
 """The value of `extended_until` before an `extend`, and after a restore."""
@@ -316,7 +316,7 @@ class OldKeptServices:
                 state = evolve_unchecked(state, status=result.status, output=result.output)
             states.append(state)
         if overrides.maintenance is not None:
-            states.append(maintenance_check(service.id, overrides.maintenance))
+            states.append(service_maintenance_check(service.id, overrides.maintenance))
         if overrides.terminating:
             service = evolve_unchecked(service, terminating=True)
         services_part().sync(node_name_of(service), service, tuple(states), retag=retag)

@@ -213,10 +213,17 @@ async def test_a_server_without_a_leader_rejects_its_watches(servers, nursery, m
         watch = client.watch(App.get)
         assert await anext(watch) == 0
 
+        def server_of_watch():
+            """A waiting watch stays where it is, even if the client returns to its home."""
+            for connection in client._shared.driver._core._pool.connections:
+                if any(request.is_long_poll for request in connection.requests.values()):
+                    return connection.hello_reply.server
+            return None
+
         async def cut_off_and_write():
-            await until(lambda: current_connection(client) and current_connection(client).requests)
-            await client.read(App.get)  # so the watch has passed its barrier
-            lonely = current_connection(client).hello_reply.server
+            await until(server_of_watch)
+            lonely = server_of_watch()
+            await servers.replicas[lonely].read(App.get)  # so the watch has passed its barrier
             for name, links in servers.links.items():
                 links.send = partial(send_around, links.send, name, lonely)
             await servers.replicas[min({*"abc"} - {lonely})].do(App.add, 1)

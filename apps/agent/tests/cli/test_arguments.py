@@ -44,7 +44,7 @@ COMMANDS = (
         ("agent --bootstrap-expect 3", "add --server"),
         ("agent --server", "--data-dir"),
         ("agent --server --data-dir=", "the path is empty"),
-        ("agent --server --bootstrap-expect 99", "at most"),
+        ("agent --server --bootstrap-expect 99", "the maximum is 9"),
         ("agent --dev --server", "leave --server out"),
         ("agent --dev --join 127.0.0.1:1", "leave --join out"),
         ("agent --log-level loud", 'Invalid value "loud"'),

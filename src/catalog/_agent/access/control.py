@@ -210,13 +210,15 @@ class AccessControl:
             # The cache may still lack a permission that was just granted.
             bearer = await self._resolve_token(request, call.token, fresh=True)
             caller.permissions = permissions_of(bearer)
-            required = needs()
+            required = needs()  # they depend on registrations, which may have changed meanwhile
         self._authorizer.check(request, caller, required)
-        if _is_write(call, required) or self._report_only:
-            result = await run(caller)
-        else:
+        # A read may block for minutes, so it ends if its token is revoked. A write must finish.
+        is_interruptible = not (_is_write(call, required) or self._report_only)
+        if is_interruptible:
             result = await self._while_permitted(caller, bearer, required, run)
             await self._check_again(request, caller, required)
+        else:
+            result = await run(caller)
         visible: T = caller.visible(result)
         return visible
 

@@ -81,7 +81,10 @@ class Replication:
         cluster_id = await primary.cluster_id()
         while True:
             is_followed = followed_id == cluster_id
-            ours, theirs = await self._fetch(primary, servers, after, is_followed=is_followed)
+            if is_followed:
+                ours, theirs = await self._fetch_differences(primary, servers, after)
+            else:  # our copy came from another cluster, so `_tokens_at_risk` needs all rows
+                ours, theirs = await self._fetch_all(primary, servers, after)
             previous_id = cluster_id
             cluster_id = await primary.cluster_id()
             if previous_id != cluster_id:  # either cluster may have sent these rows
@@ -96,19 +99,22 @@ class Replication:
                     await servers.do(Tokens.note_cluster, PRIMARY_CLUSTER, cluster_id)
             after = theirs.index
 
-    async def _fetch(
-        self, primary: Primary, servers: Servers, after: int | None, *, is_followed: bool
+    async def _fetch_differences(
+        self, primary: Primary, servers: Servers, after: int | None
     ) -> tuple[AccessRows, Reply[AccessRows]]:
-        """Wait for a change, and return our version and the primary's of the rows that may differ.
+        """Return our version and the primary's of the rows that may differ.
 
-        `is_followed` means that our copy came from this primary cluster. Otherwise all rows are
-        returned, because `_tokens_at_risk` needs them.
+        If `after` is given, wait until the primary's index is higher.
         """
-        if is_followed:
-            digests = await servers.read(self._comparer.digests)
-            reply = await primary.difference(digests, after)
-            ours = await servers.read(rows_in, reply.value.buckets)
-            return ours, Reply(reply.value.rows, reply.index)
+        digests = await servers.read(self._comparer.digests)
+        reply = await primary.difference(digests, after)
+        ours = await servers.read(rows_in, reply.value.buckets)
+        return ours, Reply(reply.value.rows, reply.index)
+
+    async def _fetch_all(
+        self, primary: Primary, servers: Servers, after: int | None
+    ) -> tuple[AccessRows, Reply[AccessRows]]:
+        """Like `_fetch_differences`, but return all rows."""
         theirs = await primary.export(after)
         our_export = await servers.read(Tokens.export, local=True)
         return our_export.value, theirs

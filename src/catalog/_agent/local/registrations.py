@@ -50,7 +50,8 @@ from catalog._registry.services.values import (
     CheckState,
     Node,
     Service,
-    maintenance_check,
+    node_maintenance_check,
+    service_maintenance_check,
 )
 from catalog.errors import NotRegistered
 from quorumkit._bounded import BoundedDict
@@ -382,12 +383,13 @@ class LocalState:
 
         """
         run = self.require_check(check_id)
-        is_news = run.observe(status, output, now=now)
-        if is_news or run.is_ttl_running:
+        must_publish = run.observe(status, output, now=now)
+        must_save = must_publish or run.is_ttl_running  # each report moves a TTL's deadline
+        if must_save:
             self.has_new_results = True
-        if is_news:
+        if must_publish:
             self._status_changed(check_id)
-        return is_news
+        return must_publish
 
     # Time.
 
@@ -560,8 +562,11 @@ class LocalState:
             del self._check_keys[mark.id]
         record = registration.record
         marks = []
-        if record.overrides.maintenance is not None:
-            marks.append(maintenance_check(key, record.overrides.maintenance))
+        reason = record.overrides.maintenance
+        if reason is not None and key == NODE:
+            marks.append(node_maintenance_check(reason))
+        elif reason is not None:
+            marks.append(service_maintenance_check(key, reason))
         if record.down_reason:
             check_id = SERVICE_DOWN + key
             marks.append(

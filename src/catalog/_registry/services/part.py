@@ -248,7 +248,7 @@ class Services(ServiceTables):
     def _permission_to_change(
         self, node: str, owner: Owner | None, *, remove: bool = False
     ) -> Need:
-        """Return `need_to_change` for a row. If there is no row, the node's permission applies."""
+        """Require write access to the owner's service, or to the node unless it is an instance."""
         service_name = owner.service.name if isinstance(owner, InstanceRow) else None
         return need_to_change(self._stored_node_name(node), service_name, remove=remove)
 

@@ -242,19 +242,22 @@ NODE_MAINTENANCE: Final = "_node_maintenance"
 """The ID of a node's maintenance check, as in Consul."""
 
 
-def maintenance_check(service_id: str, reason: str) -> CheckState:
-    """Return the critical check of a service in maintenance, or of a node if the ID is empty."""
-    if service_id:
-        noun = "Service"
-        check_id = SERVICE_MAINTENANCE + service_id
-    else:
-        noun = "Node"
-        check_id = NODE_MAINTENANCE
-    notes = reason or (
-        f"Maintenance mode is enabled for this {noun.lower()}, but no reason was provided."
-    )
+def service_maintenance_check(service_id: str, reason: str) -> CheckState:
+    """Return the critical check of a service in maintenance."""
+    return _maintenance_check(SERVICE_MAINTENANCE + service_id, "Service", reason)
+
+
+def node_maintenance_check(reason: str) -> CheckState:
+    """Return the critical check of a node in maintenance."""
+    return _maintenance_check(NODE_MAINTENANCE, "Node", reason)
+
+
+def _maintenance_check(check_id: str, noun: str, reason: str) -> CheckState:
+    """Return a check with Consul's wording. `noun` is "Service" or "Node"."""
+    default = f"Maintenance mode is enabled for this {noun.lower()}, but no reason was provided."
+    name = f"{noun} Maintenance Mode"
     return CheckState(
-        check_id, Status.CRITICAL, name=f"{noun} Maintenance Mode", notes=notes, kind="maintenance"
+        check_id, Status.CRITICAL, name=name, notes=reason or default, kind="maintenance"
     )
 
 
