@@ -248,7 +248,7 @@ class Services(ServiceTables):
     def _permission_to_change(
         self, node: str, owner: Owner | None, *, remove: bool = False
     ) -> Need:
-        """Require write access to the owner's service, or to the node unless it is an instance."""
+        """Require write access to the service if the owner is an instance, or else to the node."""
         service_name = owner.service.name if isinstance(owner, InstanceRow) else None
         return need_to_change(self._stored_node_name(node), service_name, remove=remove)
 
