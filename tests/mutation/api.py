@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable
 
 import pytest
-from attrs import frozen
+from attrs import field, frozen
 
 from quorum._calls.undo import UndoableCall
 from quorum._core.extensions import clock, readiness
@@ -38,6 +38,8 @@ class Procedure:
     """If the rule matters to only one of the `EXTRAS`: its name. All runs then use it."""
     fault: Callable[..., object] | None = None
     """The same for one of the `FAULTS`."""
+    constants: dict[str, object] = field(factory=dict)
+    """If the rule matters to only some variants of the procedure: the constants that draw them."""
 
     def detect(self, mutation: Mutation) -> Verdict:
         """See `Detector.detect`."""
@@ -49,6 +51,8 @@ class Procedure:
                 patch.setattr("tests.simulation.api.run.EXTRAS", only_workload)
             if self.fault:
                 patch.setattr(faults, "FAULTS", (self.fault,))
+            for name, value in self.constants.items():
+                patch.setattr(f"tests.simulation.api.{name}", value)
             for count in range(RUNS_MAX):
                 if violation := run(first + count * len(PROCEDURES)).violation:
                     caught = re.search(self.promises, violation.promise) is not None

@@ -17,6 +17,7 @@ import trio
 from attrs import evolve
 
 import quorum
+from catalog import Reply
 from catalog._agent import reconcile
 from catalog._agent.local import anti_entropy
 from catalog._agent.local.anti_entropy import AntiEntropy
@@ -355,8 +356,12 @@ def copy_keeps_an_old_value(patch: pytest.MonkeyPatch) -> None:
     step = Results.__anext__
 
     async def mutated(results: Any) -> Any:
-        before, reply = results._last, await step(results)
-        return evolve(reply, value=before._result.value) if before else reply
+        reply = await step(results)
+        if not isinstance(reply, Reply):  # the watch of a token, for example
+            return reply
+        before = getattr(results, "mutated_last", reply)
+        results.mutated_last = reply
+        return evolve(reply, value=before.value)
 
     patch.setattr(Results, "__anext__", mutated)
 

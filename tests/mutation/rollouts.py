@@ -11,9 +11,13 @@ from tests.mutation.framework import NamedTest, caught_by
 FIXES = "tests/quorum/replica/test_bug_fixes.py::test_"
 CORE = "tests/quorum/core/extensions/test_comparison.py::test_"
 COPY = f"{FIXES}a_copy_of_the_leaders_state_does_not_make_a_server_ready"
+STEADY_CALLS_AND_LARGE_STATE = {"bug_fix.CALL_PAUSES": (0.5,), "bug_fix.LARGE_SHARE": 1.0}
 
 
-@caught_by(Procedure("roll_out_fix", "Ready means compared"), NamedTest(f"{COPY}[killed]"))
+@caught_by(
+    Procedure("roll_out_fix", "Ready means compared", constants=STEADY_CALLS_AND_LARGE_STATE),
+    NamedTest(f"{COPY}[killed]"),
+)
 def compared_before_the_catch_up(patch):
     """A server asks for its comparison early, and so compares a copy of the leader's state."""
     update, report = readiness.update_caught_up, comparison._own_server_digests

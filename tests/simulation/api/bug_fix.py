@@ -22,12 +22,15 @@ from tests.simulation.api.world import World
 
 STATE_BYTES = 20_000
 TRANSFER_SECONDS = 4.0
+CALL_PAUSES: tuple[float, ...] = (0.5, 10.0, 30.0)
+LARGE_SHARE = 0.5
 
 
 async def roll_out_fix(world: World) -> None:
     """Roll out under rare or steady calls of the command, with a small or a large state."""
     random = world.random
-    pause, is_large = random.choice((0.5, 10.0, 30.0)), random.random() < 0.5
+    pause = random.choice(CALL_PAUSES)
+    is_large = random.random() < LARGE_SHARE
     world.note("steady writes" if pause < 1 else "rare writes")
     await enlarge_state(world, STATE_BYTES if is_large else 0)
     for host in world.servers:
