@@ -14,7 +14,9 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks import picture, report
+from benchmarks.load import watch_cost
 from benchmarks.network.workloads import round_trip_ms
+from benchmarks.registry import providers
 from benchmarks.report import Recorded
 from benchmarks.show import DRIFT_WARNING, RATIO_HEADING, parser_for
 from quorum._cli.bench_harness.cluster import Failed
@@ -27,12 +29,8 @@ HEAD: Final = (
     "| Operation | Callers | quorumkit, per second | Peer | Per second | Ratio (95% interval) |",
     "|---|--:|--:|---|--:|--:|",
 )
-README_CALLS: Final = {
-    ("do through connect", "1"): "write",
-    ("do through connect", "256"): "write",
-    ("do, busy application", "1"): "write alongside a busy web worker",
-    ("read through connect", "256"): "linearizable read",
-}
+SUMMARY_HEAD: Final = ("| | quorumkit | Peer | Ratio |", "|---|--:|--:|--:|")
+SUMMARY_TABLES: Final = ("calls", "network", "watch_cost", "providers", "consul", "sqlite")
 NETWORK_HEAD: Final = (
     "| Operation | Round trip | Limit | quorumkit (p99) | etcd (p99) | Ratio (95% interval) |",
     "|---|--:|--:|--:|--:|--:|",
@@ -45,7 +43,7 @@ MAIN_LATENCIES: Final = {
     ("watch", "near", "local"): "watch at a follower",
     FIRST_WRITE: "connect and write",
 }
-"""The labels of the rows in the README and the chart, by call, machine and route."""
+"""The labels of the rows in the chart, by call, machine and route."""
 ALL_LATENCIES: Final = MAIN_LATENCIES | {
     ("write", "leader", "embedded"): "write at the leader, embedded",
     ("write", "near", "embedded"): "write at a follower, embedded",
@@ -76,9 +74,7 @@ def render(results: str) -> dict[Path, str]:
     excerpts = {
         "summary": summary,
         "calls": all_calls,
-        "main_latencies": main_latencies,
         "latencies": all_latencies,
-        "watches": watch_costs,
     }
 
     def replace(found: re.Match[str]) -> str:
@@ -93,73 +89,66 @@ def render(results: str) -> dict[Path, str]:
 
 
 def summary(tables: Tables) -> Iterator[str]:
-    """Yield the README's loopback figures. They compare us only with equally durable peers."""
-    yield from HEAD
-    for cells, label in README_CALLS.items():
-        yield call_line(label, tables["calls"].row(*cells))
-    row = tables["consul"].row("catalog-register")
-    yield line("service registration", "64", row["ours"], "Consul", row["peer"], row)
-    ours, row = (tables["sqlite"].row(f"writes, {kind}", "1") for kind in ("threads", "dqlite"))
-    yield line("SQLite commit", "1", ours["per second"], "dqlite", row["per second"], row)
-    crash, (catch_up,) = tables["gossip"].row("killed, failed, all, s"), tables["catch_up"].rows
-    used = [table for name, table in tables.items() if name not in ("network", "watch_cost")]
+    """Yield the README's table. It compares us only with equally durable peers."""
+    many = tables["calls"].row("do through connect", "256")
+    busy = tables["calls"].row("do, busy application", "1")
+    follower = tables["network"].row("regions", "write", "near", "local")
+    first = tables["network"].row("regions", *FIRST_WRITE)
+    watch = tables["watch_cost"].row(watch_cost.CPU)
+    registration = tables["consul"].row("catalog-register")
+    sqlite = tables["sqlite"].row("writes, threads", "1")
+    dqlite = tables["sqlite"].row("writes, dqlite", "1")
+    away = f"{round_trip(follower)} ms from the leader"
+    yield from SUMMARY_HEAD
+    yield compare("writes per second, 256 callers", many, "quorum, per second", "per second")
+    yield compare("writes per second, 1 busy web worker", busy, "quorum, per second", "per second")
+    yield compare(f"ms for a write at a follower, {away}", follower, "quorum", "etcd")
+    yield compare(f"ms to connect and write, {away}", first, "quorum", "etcd")
+    yield compare("µs of the servers' CPU for each change of a watch", watch, "quorum", "etcd")
+    yield heartbeats(tables["providers"])
+    yield compare("registrations per second", registration, "ours", "peer", peer="Consul")
+    commits = dqlite | {"ours": sqlite["per second"]}
+    yield compare("SQLite commits per second", commits, "ours", "per second", peer="dqlite")
     yield ""
-    yield (
-        f"All 50 gossip members know of a crashed process after {median(crash['rumor'])} s; "
-        f"memberlist needs {median(crash['memberlist, serf'])} s. A server that missed "
-        f"{catch_up['missed writes']} writes to 1,000 keys is ready "
-        f"{extremes(catch_up['quorum, seconds'])} s after its start; etcd needs "
-        f"{extremes(catch_up['etcd, seconds'])} s. {origin(*used)}"
-    )
+    yield origin(*(tables[name] for name in SUMMARY_TABLES))
+
+
+def compare(label: str, row: report.Row, ours: str, theirs: str, *, peer: str = "etcd") -> str:
+    """Return a line of the README's table. `ours` and `theirs` name two cells of the row."""
+    cells = label, median(row[ours]), f"{peer}: {median(row[theirs])}", median(row[RATIO_HEADING])
+    return f"| {' | '.join(cells)} |"
+
+
+def heartbeats(table: Recorded) -> str:
+    """Return the README's line for heartbeats. Their benchmark has one row for each system."""
+    costs = {name: table.row(name)[providers.COLUMNS["servers"]] for name in ("catalog", "etcd")}
+    ratio = float(costs["etcd"].replace(",", "")) / float(costs["catalog"].replace(",", ""))
+    row = costs | {RATIO_HEADING: f"{ratio:.2f}"}
+    label = "µs of the servers' CPU per second for a provider's heartbeats"
+    return compare(label, row, "catalog", "etcd")
 
 
 def all_calls(tables: Tables) -> Iterator[str]:
     """Yield the performance page's loopback table."""
     yield from HEAD
-    yield from (call_line(row["call"], row) for row in tables["calls"].rows)
+    yield from map(call_line, tables["calls"].rows)
     yield ""
     yield origin(tables["calls"])
 
 
-def watch_costs(tables: Tables) -> Iterator[str]:
-    """Yield the README's figures for watches."""
-    yield "| For each watch | quorumkit | etcd | Ratio (95% interval) |"
-    yield "|---|--:|--:|--:|"
-    for row in tables["watch_cost"].rows:
-        cells = row["for each watch"], median(row["quorum"]), median(row["etcd"])
-        yield f"| {' | '.join(cells)} | {row[RATIO_HEADING]} |"
-    yield ""
-    yield origin(tables["watch_cost"])
-
-
-def main_latencies(tables: Tables) -> Iterator[str]:
-    """Yield the README's network figures, with etcd's alternative to reading at a follower."""
-    yield from latency_table(tables, MAIN_LATENCIES)
-    remote = tables["network"].row("regions", "read", "near", "leader")
-    yield ""
-    yield (
-        f"If etcd's client bypasses its follower and calls the leader {round_trip(remote)} ms "
-        f"away, a read takes {remote['etcd']} ms. {origin(tables['network'])}"
-    )
-
-
 def all_latencies(tables: Tables) -> Iterator[str]:
     """Yield the performance page's network figures."""
-    yield from latency_table(tables, ALL_LATENCIES)
+    yield from NETWORK_HEAD
+    for label, row in labelled(tables, ALL_LATENCIES):
+        times = (f"{row[name]} ({row.get(f'{name} p99', 'n/a')})" for name in ("quorum", "etcd"))
+        cells = label, str(round_trip(row)), row["limit"], *times, row[RATIO_HEADING]
+        yield f"| {' | '.join(cells)} |"
     first = tables["network"].row("regions", *FIRST_WRITE)
     yield ""
     yield (
         f"A new client's first call takes {first['quorum']} ms, and etcd's takes "
         f"{first['etcd']} ms. {origin(tables['network'])}"
     )
-
-
-def latency_table(tables: Tables, labels: Labels) -> Iterator[str]:
-    yield from NETWORK_HEAD
-    for label, row in labelled(tables, labels):
-        times = (f"{row[name]} ({row.get(f'{name} p99', 'n/a')})" for name in ("quorum", "etcd"))
-        cells = label, str(round_trip(row)), row["limit"], *times, row[RATIO_HEADING]
-        yield f"| {' | '.join(cells)} |"
 
 
 def labelled(tables: Tables, labels: Labels) -> Iterator[tuple[str, report.Row]]:
@@ -201,21 +190,14 @@ def origin(*tables: Recorded) -> str:
     return text
 
 
-def call_line(label: str, row: report.Row) -> str:
-    ours, theirs = row["quorum, per second"], row["per second"]
-    return line(label, row["callers"], ours, row["peer"], theirs, row)
-
-
-def line(label: str, callers: str, ours: str, peer: str, theirs: str, row: report.Row) -> str:
-    cells = label, callers, median(ours), peer, median(theirs), row[RATIO_HEADING]
+def call_line(row: report.Row) -> str:
+    """Return a line of the loopback table."""
+    ours = median(row["quorum, per second"])
+    theirs = median(row["per second"])
+    cells = row["call"], row["callers"], ours, row["peer"], theirs, row[RATIO_HEADING]
     return f"| {' | '.join(cells)} |"
 
 
 def median(cell: str) -> str:
     """Return `2` for the cell `2 (1 to 3)`."""
     return cell.partition(" (")[0]
-
-
-def extremes(cell: str) -> str:
-    """Return `1 to 3` for the cell `2 (1 to 3)`."""
-    return cell.rpartition("(")[2].removesuffix(")")
