@@ -99,9 +99,10 @@ def summary(tables: Tables) -> Iterator[str]:
     sqlite = tables["sqlite"].row("writes, threads", "1")
     dqlite = tables["sqlite"].row("writes, dqlite", "1")
     away = f"{round_trip(follower)} ms from the leader"
+    beside = "1 caller beside a busy web worker"
     yield from SUMMARY_HEAD
     yield compare("writes per second, 256 callers", many, "quorum, per second", "per second")
-    yield compare("writes per second, 1 busy web worker", busy, "quorum, per second", "per second")
+    yield compare(f"writes per second, {beside}", busy, "quorum, per second", "per second")
     yield compare(f"ms for a write at a follower, {away}", follower, "quorum", "etcd")
     yield compare(f"ms to connect and write, {away}", first, "quorum", "etcd")
     yield compare("µs of the servers' CPU for each change of a watch", watch, "quorum", "etcd")
