@@ -25,8 +25,9 @@ from quorum._cli.bench_harness.cluster import Node, run_node
 from quorumkit import free_ports
 from quorumkit._tasks.nursery import background_tasks
 
-OWN_CONNECTION = {"grpc.use_local_subchannel_pool": 1}
-"""By default, the clients in one process would share their connections."""
+CLIENT_OPTIONS = {"grpc.use_local_subchannel_pool": 1, "grpc.http2.bdp_probe": 0}
+"""By default, the clients in one process would share their connections. They would also send pings
+to estimate the bandwidth, and etcd would spend CPU time on answering those."""
 
 
 class Leases:
@@ -61,7 +62,7 @@ class Leases:
         async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
             renewals = []
             for number in range(self._count):
-                client = aetcd.Client("127.0.0.1", ports[number % 3], options=OWN_CONNECTION)
+                client = aetcd.Client("127.0.0.1", ports[number % 3], options=CLIENT_OPTIONS)
                 await stack.enter_async_context(client)
                 lease = await client.lease(self._ttl)
                 await client.put(b"web/%d" % number, b"10.0.0.1:8080", lease=lease.id)
