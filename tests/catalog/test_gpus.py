@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from uuid import uuid4
 
 import pytest
@@ -13,6 +13,7 @@ from catalog import (
     AccessConfig,
     AgentConfig,
     Denied,
+    TokenNotFound,
     Unavailable,
     connect,
     open_catalog,
@@ -40,6 +41,12 @@ async def test_a_user_with_a_token_claims_a_worker_in_another_data_centre(issue,
         async def has_both() -> bool:
             return all([len(await agent.call(Wan.datacenters)) == 2 for agent in (first, second)])
 
+        async def has_copied_token() -> bool:
+            """The second centre copies tokens in the background."""
+            with suppress(TokenNotFound):
+                return await second.with_token("ml").read(Gpus.listed) == ()
+            return False
+
         server = {"server": True, "bootstrap_expect": 1, "bind_wan": "127.0.0.1:0"}
         server["gossip_wan"] = rumor.Config.local()
         first = await start("s1", "dc1", **server)
@@ -50,6 +57,7 @@ async def test_a_user_with_a_token_claims_a_worker_in_another_data_centre(issue,
         root = first.with_token("root")
         await root.do(Tokens.set_policy, policy)
         await root.do(Tokens.set_token, Token(str(uuid4()), "ml", policies=["gpus"]))
+        await eventually(has_copied_token)
         files = issue("user.dc1.catalog")
         tls = files["tls"]
         user = await stack.enter_async_context(connect(agent.address, Gpus, tls=tls))

@@ -22,6 +22,7 @@ from quorum.batteries import Table
 from quorum.net import _connection as connection
 from quorum.net._framing import KEEPALIVE, MAGIC, PREFIX
 from quorum.testing import open_cluster
+from quorumkit._behaviours import NEWEST_LIBRARY_VERSION
 from quorumkit._tasks.nursery import background_tasks
 from tests.quorum.calls.test_slow_calls import parts
 from tests.quorum.disk_cluster import until
@@ -286,10 +287,12 @@ async def test_a_slow_first_result_delays_no_other_reply_on_its_connection(monke
     RUNS.clear()
     MAY_END.clear()
     async with (
-        quorum.lowlevel.open_replica("a", Reports(), **options),
+        quorum.lowlevel.open_replica("a", Reports(), **options) as replica,
         quorum.connect(address) as client,
         trio.open_nursery() as nursery,
     ):
+        # The entry that activates the release would wait for the slow query, and so would reads.
+        await until(lambda: replica.server.library_version == NEWEST_LIBRARY_VERSION)
         await client.read(Reports.note, "a")  # now the server takes this query for quick
         nursery.start_soon(client.watch(Reports.report).__anext__)
         await until(lambda: "report" in RUNS)
