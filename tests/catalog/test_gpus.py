@@ -44,7 +44,8 @@ async def test_a_user_with_a_token_claims_a_worker_in_another_data_centre(issue,
         async def has_copied_token() -> bool:
             """The second centre copies tokens in the background."""
             with suppress(TokenNotFound):
-                return await second.with_token("ml").read(Gpus.listed) == ()
+                await second.with_token("ml").read(Gpus.listed)
+                return True
             return False
 
         server = {"server": True, "bootstrap_expect": 1, "bind_wan": "127.0.0.1:0"}
