@@ -223,7 +223,7 @@ async def test_a_server_without_a_leader_rejects_its_watches(servers, nursery, m
         async def cut_off_and_write():
             await until(server_of_watch)
             lonely = server_of_watch()
-            await servers.replicas[lonely].read(App.get)  # so the watch has passed its barrier
+            await client.read(App.get)  # so the watch has passed its barrier
             for name, links in servers.links.items():
                 links.send = partial(send_around, links.send, name, lonely)
             await servers.replicas[min({*"abc"} - {lonely})].do(App.add, 1)
