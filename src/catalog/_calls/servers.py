@@ -142,7 +142,10 @@ class Servers:
     async def read_stale_with_age(
         self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> tuple[T, float]:
-        """Return `(result, age in seconds)` from a stale read, which needs no leader."""
+        """Return `(result, age in seconds)` from a stale read, which needs no leader.
+
+        A server that has just started may return arbitrarily old state; see `has_caught_up`.
+        """
         try:
             result: tuple[T, float] = await self._call(_CallKind.STALE_READ, query, args, kwargs)
         except TokenNotFound:  # the token may be newer than that server's state
@@ -213,10 +216,8 @@ class Servers:
         """Run a query without the cache. A stale result that is too old is read again."""
         if options.consistency is Consistency.STALE:
             reply, age = await self.read_stale_with_age(query, *args, **kwargs)
-            # A server reports an infinite age until it has caught up after its start.
-            has_caught_up = age < inf
             is_recent = options.max_stale is None or age <= options.max_stale
-            if has_caught_up and is_recent:
+            if has_caught_up(age) and is_recent:
                 return evolve_unchecked(reply, age=age, known_leader=age < STALE_AFTER_SECONDS)
         return await self.read(query, *args, **kwargs)
 
@@ -411,6 +412,14 @@ class Results(AsyncIterator[T], Generic[T]):
 
 def nothing(_registry: object) -> None:
     """Do nothing. This query is for reads that only wait for a replica, or measure its age."""
+
+
+def has_caught_up(age: float) -> bool:
+    """Return whether the server that gave a stale read this age has caught up since its start.
+
+    Until then the server cannot know how old its state is, and reports an infinite age.
+    """
+    return age < inf
 
 
 async def _follow(

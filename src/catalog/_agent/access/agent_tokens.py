@@ -99,7 +99,11 @@ class AgentTokens:
     async def set(self, _caller: Caller, purpose: AgentToken, secret: str) -> None:
         """Set and save a token. An empty secret restores the token from the configuration.
 
-        Raises `QuorumError` if saving fails.
+        Raises:
+            AccessDisabled: the cluster has no access control.
+            ConfigError: the secret is malformed.
+            QuorumError: the token could not be saved. It is in use until the agent stops.
+
         """
         if not self.is_enabled():
             raise AccessDisabled(DISABLED)

@@ -68,7 +68,7 @@ def _is_world_readable_file(path: Path) -> bool:
 
 @contextmanager
 def open_audit(config: AccessConfig) -> Iterator[Audit]:
-    """Write the audit log until the block ends.
+    """Provide an `Audit` that writes to the configured audit log, if any, until the block ends.
 
     Raises:
         StartError: the file cannot be opened.

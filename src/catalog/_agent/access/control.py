@@ -134,7 +134,13 @@ class AccessControl:
             await trio.sleep(PREFETCH_INTERVAL_SECONDS)
 
     async def caller(self, token: str) -> Caller:
-        """Return the permissions of a token; raise `TokenNotFound` if it does not exist."""
+        """Return a caller with the permissions of a token, or with all if access control is off.
+
+        Raises:
+            TokenNotFound: the token does not exist or has expired, except in report-only mode.
+            Unavailable: the agent must ask the servers, and none answers.
+
+        """
         if not await self._is_enabled_for(token):
             return Caller(token, self._name)  # the servers may still check its token
         request = Request("a use of a token", host=CALLER_ADDRESS.get())
@@ -177,7 +183,16 @@ class AccessControl:
         needs: Callable[[], list[Need]],
         run: Callable[[Caller], Awaitable[T]],
     ) -> T:
-        """Authorize and run a call, and remove from its result what the caller may not read."""
+        """Authorize and run a call, and remove from its result what the caller may not read.
+
+        `needs` returns the permissions that the call requires at present, and `run` executes the
+        call. Both may be called again if the cluster changes its mode during a read.
+
+        Raises:
+            Denied: the token is invalid or lacks a permission, or a read loses one while it waits.
+            Unavailable: the agent must ask the servers about the token, and none answers.
+
+        """
         while True:  # `_restart_reads` cancels the scope to begin again
             with trio.CancelScope() as scope:
                 self._in_flight[scope] = call, needs
@@ -240,7 +255,13 @@ class AccessControl:
         required: list[Need],
         run: Callable[[Caller], Awaitable[T]],
     ) -> T:
-        """Run a read, which may wait for a change, until it loses its token or a permission."""
+        """Run a read, which may wait for a change, and abort it if it is no longer permitted.
+
+        Raises:
+            Denied: the token has lost one of the `required` permissions.
+            TokenNotFound: the token has expired or was deleted.
+
+        """
 
         def on_access_change(new_bearer: Bearer | None) -> None:
             if new_bearer is None:  # the token no longer exists
@@ -260,7 +281,7 @@ class AccessControl:
         raise TokenNotFound(NO_TOKEN)
 
     async def _is_enabled_for(self, secret: str) -> bool:
-        """Return whether tokens are checked; raise `Unavailable` if the agent cannot find out."""
+        """Return whether to check a call's token; raise `Unavailable` if the mode is unknown."""
         if self.enforcement.is_in_doubt:
             if self._is_recovery_token(secret):  # it must work even if no server answers
                 return True
@@ -272,7 +293,11 @@ class AccessControl:
         return bool(recovery) and compare_digest(secret.encode(), recovery.encode())
 
     async def _resolve_token(self, request: Request, secret: str, *, fresh: bool = False) -> Bearer:
-        """Return a token's bearer. In report-only mode, an invalid token counts as anonymous."""
+        """Return a token's bearer; see `KnownTokens.find` for `fresh`.
+
+        Raise `TokenNotFound` if the token is unknown or has expired. In report-only mode, such a
+        token counts as anonymous instead. Either way, `request` is audited.
+        """
         if self._is_recovery_token(secret):
             return self._recovery_bearer
         try:

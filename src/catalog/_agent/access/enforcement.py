@@ -15,7 +15,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from logging import INFO, WARNING
-from math import inf
 from random import Random
 from typing import Final
 
@@ -23,7 +22,7 @@ import trio
 from attrs import evolve, frozen
 
 import rumor
-from catalog._calls.servers import Servers
+from catalog._calls.servers import Servers, has_caught_up
 from catalog._cluster.config.access import AccessConfig
 from catalog._cluster.config.saved_files import SavedFile
 from catalog._cluster.log import log_event
@@ -141,10 +140,11 @@ class EnforcementFollower:
                 nursery.start_soon(self._keep_following, self._follow_gossip_services)
             await self._keep_following(self._follow_enforcement)
 
-    def reconfigure(self, acl: AccessConfig) -> str:
-        """Record reloaded settings. Return a warning if the cluster's mode differs, else `""`."""
+    def reconfigure(self, acl: AccessConfig) -> str | None:
+        """Record reloaded settings. Log and return a warning if they disagree with the cluster."""
         self.configured = configured_enforcement(acl, self._config.datacenter)
-        return self._warn_of_disagreement()
+        self._warn_of_disagreement()
+        return self._disagreement()
 
     async def _keep_following(self, follow: Callable[[], Awaitable[None]]) -> None:
         """Restart a watch whenever it fails, until cancelled."""
@@ -185,11 +185,9 @@ class EnforcementFollower:
             callback()
 
     async def _fetch_enforcement(self) -> Enforcement:
-        """Read the cluster's mode, without a leader if possible."""
+        """Read the cluster's mode. This needs a leader only if the server has not caught up."""
         enforcement, age = await self.servers.read_stale_with_age(Tokens.enforcement)
-        # A server that has not caught up since its start may have a value from long ago.
-        has_caught_up = age < inf
-        if has_caught_up:
+        if has_caught_up(age):
             return enforcement
         return await self.servers.read(Tokens.enforcement)
 
@@ -223,20 +221,27 @@ class EnforcementFollower:
             with suppress(rumor.AgentClosed, rumor.TooLarge):
                 await self._gossip.set_meta(metadata.to_meta())
 
-    def _warn_of_disagreement(self) -> str:
-        """Log and return how the settings disagree with the cluster; empty if they agree."""
+    def _warn_of_disagreement(self) -> None:
+        if (reason := self._disagreement()) is not None:
+            log_event(WARNING, "acl_disagrees", "%(reason)s", reason=reason)
+
+    def _disagreement(self) -> str | None:
+        """Describe how this agent's settings differ from the cluster's mode.
+
+        Return `None` if they agree, or if the servers have not confirmed the mode yet.
+        """
+        if not self._is_confirmed:
+            return None
         ours = self.configured
         theirs = self.value
-        disagrees = ours != theirs and (ours.enabled or theirs.enabled)
-        if not (self._is_confirmed and disagrees):
-            return ""
-        text = (
+        are_both_disabled = not ours.enabled and not theirs.enabled  # then no other setting matters
+        if ours == theirs or are_both_disabled:
+            return None
+        return (
             f"this agent follows its cluster, where access control is {theirs}, although its "
             f"configuration says {ours}. Change the cluster with `catalog acl mode` "
             f"(Tokens.set_enforcement), or correct [acl]"
         )
-        log_event(WARNING, "acl_disagrees", "%(reason)s", reason=text)
-        return text
 
 
 def denies_by_default(mode: Enforcement) -> bool:

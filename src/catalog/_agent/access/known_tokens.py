@@ -18,7 +18,7 @@ import trio
 from attrs import Factory, define
 
 import quorum
-from catalog._calls.servers import Servers
+from catalog._calls.servers import Servers, has_caught_up
 from catalog._cluster.config.saved_files import SavedFile
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Bearer
@@ -142,7 +142,10 @@ class KnownTokens:
         return bearer if is_valid else None
 
     async def _resolve_or_fall_back(self, secret: str, *, fresh: bool) -> Bearer:
-        """Ask the servers. If they do not answer quickly, use the last known bearer, if any."""
+        """Ask the servers. If they do not answer quickly, use the last known bearer, if any.
+
+        After such a failure, known tokens fall back without asking for `BACKOFF_SECONDS`.
+        """
         last_known = self._last_known(secret)
         if last_known is None:
             return await self._resolve(secret, fresh=fresh)
@@ -153,25 +156,28 @@ class KnownTokens:
         return last_known
 
     async def _resolve(self, secret: str, *, fresh: bool) -> Bearer:
-        """Ask the servers, with a stale read unless `fresh` is set or the answer is too old."""
+        """Ask the servers for a token's bearer.
+
+        The read is linearizable if `fresh` is set, or if the server has not caught up since its
+        start and so may still accept revoked tokens. Otherwise a stale read is enough, and a server
+        caches its answer until the replica changes.
+        """
         servers = self._servers.with_token(secret)
         if fresh:
             return await servers.read(Tokens.resolve)
         version = self._local_version()
         watched = self._watched_tokens.get(secret)
         bearer, age = await servers.read_stale_with_age(Tokens.resolve)
-        # A server that has not caught up since its start may still have revoked tokens.
-        has_caught_up = age < inf
         is_same_version = version is not None and version == self._local_version()
-        if watched is not None and has_caught_up and is_same_version:
+        if watched is not None and has_caught_up(age) and is_same_version:
             watched.resolved = version, bearer
         is_anonymous_at_server = self._is_server and not secret  # that token cannot be deleted
-        if has_caught_up or is_anonymous_at_server:
+        if has_caught_up(age) or is_anonymous_at_server:
             return bearer
         return await servers.read(Tokens.resolve)
 
     def _keep_watching(self, secret: str, bearer: Bearer) -> None:
-        """Record a use of a token, and start its watch if it has none."""
+        """Record a use of a token, and start its watch if it has none, which may evict another."""
         now = trio.current_time()
         watched = self._watched_tokens.get(secret)
         if watched is None:

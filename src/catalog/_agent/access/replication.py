@@ -122,7 +122,11 @@ class Replication:
     def _tokens_at_risk(
         self, ours: AccessRows, theirs: AccessRows, followed_id: str, cluster_id: str
     ) -> list[Token]:
-        """Return the valid tokens that we would delete by replicating a different cluster."""
+        """Return the valid tokens that we would delete by replicating a different cluster.
+
+        Our rows came from the cluster `followed_id`, and theirs come from `cluster_id`. No token is
+        at risk if those are the same cluster, or if an operator has accepted any primary.
+        """
         if followed_id in (cluster_id, ANY_CLUSTER):
             return []
         if not followed_id and _accessors(ours) & _accessors(theirs):
@@ -143,10 +147,10 @@ class Replication:
 
     def _report_pause(self, primary: str, at_risk_count: int) -> None:
         text = (
-            f"token replication is paused: {primary} is a new cluster, and lacks "
-            f"{at_risk_count} of the tokens that are valid here. Restore its backup, "
-            f"or run `catalog acl accept-primary` "
-            f"here to delete them. Until then, no change in {primary} takes effect here"
+            f"token replication is paused: {primary} is a new cluster, and lacks {at_risk_count} "
+            f"of the tokens that are valid here. Restore its backup, or run "
+            f"`catalog acl accept-primary` here to delete them. Until then, no change in "
+            f"{primary} takes effect here"
         )
         log_event(WARNING, "acl_replication_paused", "%(reason)s", reason=text)
         self._record_error(text)

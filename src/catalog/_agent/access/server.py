@@ -95,7 +95,14 @@ class AccessServer:
     async def bootstrap(self, caller: Caller, secret: str = "", *, forward: bool = True) -> Token:
         """Create the initial management token, with a random secret unless `secret` is given.
 
-        Raises `Denied` if already bootstrapped. The message explains how to reset.
+        A secondary data centre passes the call to its primary. Otherwise the leader answers, unless
+        `forward` is false, which marks a call that has been forwarded already.
+
+        Raises:
+            Denied: the cluster is already bootstrapped. The message explains how to reset that.
+            AccessDisabled: the cluster has no access control.
+            Unavailable: no leader is ready to answer.
+
         """
         token = self._new_token(secret or str(uuid4()), "Bootstrap Token (Global Management)")
         if primary := await self._primary_datacenter():
@@ -110,7 +117,11 @@ class AccessServer:
 
     @offered(to_anyone=True, any_datacenter=True)
     async def replication(self, caller: Caller, *, forward: bool = True) -> ReplicationStatus:
-        """Return the status of token replication from the primary data centre."""
+        """Return the status of token replication from the primary data centre.
+
+        The leader answers, unless `forward` is false, which marks a call that has been forwarded
+        already. A data centre that manages its own tokens returns an empty status.
+        """
         primary = await self._primary_datacenter()
         if not primary:
             return ReplicationStatus()
@@ -122,7 +133,15 @@ class AccessServer:
 
     @offered(to_anyone=True, servers_only=True, any_datacenter=True)
     async def export(self, _caller: Caller, after: int | None = None) -> Reply[AccessRows]:
-        """Return the rows that other data centres replicate, once their index exceeds `after`."""
+        """Return the tokens, policies and roles that other data centres replicate.
+
+        With `after`, first wait up to `MIRROR_SECONDS` for their index to exceed it.
+
+        Raises:
+            Denied: this agent has no `bind_wan`, and so serves no other data centre.
+            NoLeader: this agent is not running a server, or its cluster has no leader.
+
+        """
         await self._wait_for_change(after)
         return await self._require_local_server().read(Tokens.export)
 
@@ -161,7 +180,7 @@ class AccessServer:
             self._servers = None
 
     async def _retry(self, work: Callable[..., Awaitable[None]], *args: object) -> None:
-        """Repeat `work(*args)` until it succeeds."""
+        """Repeat `work(*args)` after each `QuorumError`, until it succeeds or the server stops."""
         for pause in self._enforcement.retry_pauses():
             try:
                 await work(*args)
@@ -173,7 +192,7 @@ class AccessServer:
                 return
 
     async def _wait_for_change(self, after: int | None) -> None:
-        """Hold a secondary data centre's call until the index of the rows exceeds `after`."""
+        """Wait up to `MIRROR_SECONDS` for the index of the rows to exceed `after`; see `export`."""
         if self._config.bind_wan is None:
             raise Denied("Permission denied: this agent serves no other data centre")
         options = ReadOptions(after=after, wait=MIRROR_SECONDS)
@@ -187,7 +206,7 @@ class AccessServer:
         return enforcement.primary_datacenter if enforcement.enabled else ""
 
     async def _other_leader(self, caller: Caller) -> Address | None:
-        """Return the leader's address, or `None` if this agent leads or knows no leader."""
+        """Return the leader's address, or `None` if this agent leads or the address is unknown."""
         cluster = await self._operator.peers(caller)
         leader = next((peer.name for peer in cluster.peers if peer.leader), None)
         if leader is None or leader == self._config.name:
@@ -204,7 +223,10 @@ class AccessServer:
         return Token(accessor, secret, description, created=self._authorizer.wall_clock())
 
     async def _bootstrap_locally(self, token: Token) -> Token:
-        """Write the bootstrap token through this server, then delete the reset file, if any."""
+        """Write the bootstrap token through this server, then delete the reset file, if any.
+
+        See `bootstrap` for the errors.
+        """
         servers = self._require_local_server()
         if not self._enforcement.value.enabled:
             raise AccessDisabled(DISABLED)
@@ -274,7 +296,11 @@ class AccessServer:
                 return
 
     async def _set_up(self, tokens: quorum.Replica[Tokens]) -> None:
-        """Give a new cluster its first mode, and create the configured management token."""
+        """Apply this server's settings to the mode, and create the configured management token.
+
+        The settings decide the mode of a new cluster, and can tighten that of a recovered one. They
+        can also correct the primary's name until the first token has been replicated.
+        """
         stored, current, recorded_id = await tokens.read(_mode_and_origin)
         is_recovered = _is_new_recovery(tokens.server, recorded_id)
         target = self._merge_configured(stored, current, is_recovered=is_recovered)
@@ -356,7 +382,10 @@ class AccessServer:
     # The leader's work.
 
     async def _run_leader_tasks(self, tokens: quorum.Replica[Tokens]) -> float:
-        """Do the work of a primary or a secondary data centre, until that role changes."""
+        """Do the work of a primary or a secondary data centre, until that role changes.
+
+        Return the seconds until the next run, as `repeat_while_leading` expects.
+        """
         sources = tokens.watch(_source_of_tokens)
         primary_name, followed_id = await anext(sources)
         async with background_tasks() as nursery:
@@ -413,7 +442,10 @@ async def _serve_after_first_replication(
 
 
 def _merge_strictest(ours: Enforcement, other: Enforcement) -> Enforcement:
-    """Merge two modes, taking the stricter value of each setting."""
+    """Merge two modes, taking the stricter value of each setting.
+
+    If both are enabled, the primary data centre is that of `ours`.
+    """
     if not other.enabled:
         return ours
     if not ours.enabled:
