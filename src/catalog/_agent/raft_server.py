@@ -179,7 +179,11 @@ class RunningServer:
             await trio.sleep(LAG_CHECK_SECONDS)
 
     async def _probe_replica(self) -> bool:
-        """Measure the replica's age. Return false if the replica is unusable, whatever its age."""
+        """Update the replica's age, and return whether it is usable apart from its age.
+
+        It is unusable if its state has diverged, if its server was removed from the cluster, or if
+        it has to catch up again.
+        """
         statistics = self.raft.statistics()
         is_catching_up_again = self.was_current and not statistics.caught_up
         with trio.move_on_after(LAG_CHECK_SECONDS), suppress(quorum.Stopped):
@@ -189,7 +193,7 @@ class RunningServer:
                 self._last_current_at = NEVER
                 return False
             self._last_current_at = trio.current_time() - age
-        return not (statistics.removed or is_catching_up_again)
+        return not statistics.removed and not is_catching_up_again
 
     def _mark_behind(self) -> None:
         self._last_behind_at = trio.current_time()

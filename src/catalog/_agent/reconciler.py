@@ -78,11 +78,7 @@ class Reconciler:
         members = self._members(nodes)
         if not self._knows_all_members():
             self._spare_unknown_nodes(nodes, members)
-        for name in sorted(nodes.keys() - members.keys()):
-            view = nodes[name]
-            if not is_external(view) and await self._has_long_session(name):
-                # Report the node as failed, so that it is not deregistered with its sessions.
-                members[name] = MemberView(view.node, MemberHealth.FAILED)
+        await self._spare_nodes_with_long_sessions(nodes, members)
         for operations in reconcile(nodes, members, leader=self._gossip.name):
             for start in range(0, len(operations), WRITES_MAX):
                 await self._write_all(operations[start : start + WRITES_MAX])
@@ -107,6 +103,15 @@ class Reconciler:
                 members[name] = MemberView(nodes[name].node, MemberHealth.FAILED)
             elif name not in self._agents.known:
                 del nodes[name]
+
+    async def _spare_nodes_with_long_sessions(
+        self, nodes: dict[str, NodeView], members: dict[str, MemberView]
+    ) -> None:
+        """Add forgotten nodes with long sessions to `members` as failed, so that they stay."""
+        for name in sorted(nodes.keys() - members.keys()):
+            view = nodes[name]
+            if not is_external(view) and await self._has_long_session(name):
+                members[name] = MemberView(view.node, MemberHealth.FAILED)
 
     async def _has_long_session(self, node: str) -> bool:
         """Return whether deregistering a node could free a lock that its holder still relies on.
@@ -135,7 +140,10 @@ class Reconciler:
         return nodes
 
     def _members(self, node_names: Iterable[str]) -> dict[str, MemberView]:
-        """Return the members, except those that have left and whose node is already removed."""
+        """Return the members that are present in gossip, or have left but are in `node_names`.
+
+        Servers of another cluster are left out, and so are members with invalid metadata.
+        """
         members = {}
         for name in sorted({*self._agents.present, *node_names}):
             agent = self._agents.known.get(name)
@@ -150,7 +158,11 @@ class Reconciler:
         return members
 
     async def _write_all(self, operations: list[Operation]) -> None:
-        """Send commands concurrently. Raise the first error, so that the comparison is repeated."""
+        """Send commands concurrently.
+
+        A refusal is only logged. Any other error is raised once all commands have finished, so that
+        the comparison is repeated.
+        """
         errors: list[QuorumError] = []
 
         async def write(operation: Operation) -> None:

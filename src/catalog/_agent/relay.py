@@ -117,7 +117,10 @@ class Relay:
     async def report(
         self, caller: Caller, key: str, report: Report, owner: str, written_at: int
     ) -> bool:
-        """Write an instance's new status without waiting for a tick; return whether that worked."""
+        """Write an instance's new status without waiting for a tick; return whether that worked.
+
+        See `KeptServices.heartbeat` for the arguments.
+        """
         if not is_standard(self._kept_services, KeptServices.heartbeat):
             return False
         result = await self._write_now(
@@ -131,7 +134,13 @@ class Relay:
     ) -> tuple[list[bool], list[bool]]:
         """Renew claims and holds with the next fold, which begins within `max_delay` seconds.
 
-        Return for each claim, and for each hold, whether it was renewed.
+        Return for each claim, and for each hold, whether it was renewed. Nothing is renewed if the
+        call is too large or the server is overloaded.
+
+        Raises:
+            Unavailable: the fold could not be written.
+            Indeterminate: the fold may or may not have been written.
+
         """
         count = len(claims) + len(holders)
         is_overloaded = self._pending_renewals + count > PENDING_RENEWALS_MAX
@@ -200,7 +209,10 @@ class Relay:
         self._timer.deadline = self._due_at + delay
 
     async def _write_tick(self, folds: list[_Fold]) -> None:
-        """Write the folds concurrently, so that they share a log entry."""
+        """Write the folds concurrently, so that they share a log entry.
+
+        If this server becomes unusable, each unfinished fold gets the error for its callers.
+        """
         try:
             async with self._while_usable(), trio.open_nursery() as nursery:
                 for fold in folds:
@@ -257,6 +269,11 @@ class Relay:
 
         If this server is already behind, `HomeRoute` sends the write to another server. Such a
         write is aborted only if this server has no leader. Slowness alone never aborts a write.
+
+        Raises:
+            NoLeader: this server is not running, or has had no leader for some time.
+            Indeterminate: this server has fallen behind during the write.
+
         """
 
         async def watch(server: RunningServer, *, was_behind: bool) -> None:

@@ -154,14 +154,17 @@ class RecordPublisher:
         service = self._service(key)
         if service is None:
             return 0
-        record = Published(_without_defaults(service, terminating=False)).encode()
+        record = Published(_as_published(service, terminating=False)).encode()
         size = OVERHEAD_BYTES + len(key) + len(record)
         for check_id, run in self._local.registrations[key].runs.items():
             size += OVERHEAD_BYTES + len(check_id) + len(run.state.name)
         return size
 
     async def _flush(self) -> None:
-        """Write the records that are out of date, and retry those that did not fit."""
+        """Write the records that are out of date, and retry those that did not fit.
+
+        A record that does not fit is deleted from gossip until it does.
+        """
         pending = self._dirty_keys | self._failed_keys
         if not pending:
             return
@@ -240,7 +243,7 @@ class RecordPublisher:
         is_denied = (service.name, registrations[key].token) in self._token_review.denied
         if is_denied or not self._view.is_allowed(service.name):
             return None
-        compact_service = _without_defaults(service, terminating=service.terminating)
+        compact_service = _as_published(service, terminating=service.terminating)
         states = _truncated_states(registrations[key], chars_max)
         return Published(compact_service, states).encode()
 
@@ -250,11 +253,11 @@ def _log_no_room(key: str) -> None:
     log_event(ERROR, "gossip_full", "there is no room in gossip for %(key)r", key=subject)
 
 
-def _without_defaults(service: Service, *, terminating: bool) -> Service:
+def _as_published(service: Service, *, terminating: bool) -> Service:
     """Return the service as it is published: without check definitions, which may be secret.
 
-    The ID and the replication are reset to their defaults, which take no space in a record. The
-    reader restores both.
+    The reader restores the ID from the record's key, and knows that the replication is gossip, so
+    both are reset to their defaults. `terminating` replaces the service's own flag.
     """
     return evolve_unchecked(
         service, id=service.name, checks=(), replication=RAFT, terminating=terminating

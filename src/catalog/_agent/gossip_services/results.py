@@ -13,6 +13,7 @@ from catalog._registry.services.values import Instance, NodeCheck, NodeView, Vie
 
 
 def _lookup(view: GossipView, name: str, node_meta: Pairs, **_order: str) -> View:
+    """Return a service's gossip instances. `_order` takes `near`, which `union` applies."""
     instances = view.by_name.get(name.lower(), {})
     rows = (instances[key] for key in sorted(instances))
     matching = tuple(row for row in rows if has_meta(row.node, node_meta))
@@ -28,6 +29,7 @@ def _names(view: GossipView, node_meta: Pairs) -> Tags:
 def _nodes(
     view: GossipView, node_meta: Pairs, *, instances: bool, **_order: str
 ) -> tuple[NodeView, ...]:
+    """Return the nodes that gossip knows. `_order` takes `near`, which `union` applies."""
     nodes = (node for node in view.nodes() if has_meta(node.node, node_meta))
     if instances:
         return tuple(nodes)
@@ -37,6 +39,7 @@ def _nodes(
 def _checks(
     view: GossipView, node_meta: Pairs, status: Status | None, **_order: str
 ) -> tuple[NodeCheck, ...]:
+    """Return the checks with a status, or all. `_order` takes `near`, which `union` applies."""
     nodes = _nodes(view, node_meta, instances=True)
     checks = (check for node in nodes for check in _checks_of(node))
     if status is None:

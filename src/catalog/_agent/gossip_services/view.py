@@ -251,7 +251,10 @@ class GossipView:
             return None
 
     def _decode(self, node: Node, key: str, data: bytes, node_record: bytes) -> Instance | None:
-        """Return the instance in a record. If the record is invalid, log that and return `None`."""
+        """Return the instance in a record. Log an invalid or forbidden one, and return `None`.
+
+        `node_record` holds the checks of the instance's node, and is empty if it has none.
+        """
         try:
             node_checks = Published.decode(node_record).checks if node_record else ()
             record = Published.decode(data)

@@ -74,7 +74,8 @@ class AntiEntropy:
     async def write(self, key: str) -> int:
         """Write a registration's current state to the catalog, and return the log index.
 
-        If this raises, the background task retries the write, unless the caller undoes its change.
+        Raise the catalog's refusal (see `REFUSALS`), or the error that prevented the write. The
+        background task then retries the write, unless the caller undoes its change.
         """
         try:
             await self._writes.commit()
@@ -162,7 +163,11 @@ class AntiEntropy:
             raise
 
     async def _compare(self, changed: Container[str]) -> list[str]:
-        """Read the catalog, and return the keys of the registrations to write or to remove."""
+        """Read the catalog, and return the keys of the registrations to write or to remove.
+
+        The registrations that already agree are marked as in sync. A service that may still be
+        registered again after a restart is not removed, unless its key is in `changed`.
+        """
         local = self._local
         stored = await self._read_catalog()
         differing = difference(local, stored, outputs=self._compares_outputs)
@@ -195,7 +200,11 @@ class AntiEntropy:
         return is_starting and key not in self._local.registrations and self._may_reregister(key)
 
     async def _write_all(self, keys: Iterable[str]) -> None:
-        """Write registrations concurrently, so that they share log entries."""
+        """Write registrations concurrently, so that they share log entries.
+
+        A refused or shed write is stored in `_errors`. Any other error is raised once all writes
+        have finished.
+        """
         keys_to_write = [key for key in keys if self._concerns_catalog(key)]
         self._catalog_keys.update(keys_to_write)
         failures: list[QuorumError] = []
@@ -240,7 +249,7 @@ class AntiEntropy:
             self._mark_in_sync(key)
 
     def _mark_in_sync(self, key: str) -> None:
-        """Note that the catalog has a registration's current state."""
+        """Note that the catalog has a registration's current state, and so has accepted it."""
         self._errors.pop(key, None)
         registration = self._local.in_raft(key)
         if registration is None:

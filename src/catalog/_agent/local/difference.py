@@ -31,7 +31,10 @@ class Stored:
 
 
 def catalog_state_of(view: NodeView | None, role: Role) -> dict[str, Stored]:
-    """Return the catalog's registrations of a node by their keys."""
+    """Return the catalog's registrations of a node by their keys.
+
+    On a server, the instance of `SERVERS` is left out, because the leader manages it.
+    """
     if view is None:
         return {}
     stored = {NODE: Stored(None, view.checks)}

@@ -115,7 +115,7 @@ class Owners:
         """End a block's claim.
 
         The last release removes the service. So after the agent's restart, the service's other
-        blocks first get some time to reconnect.
+        blocks first get some time to reconnect, and count as dead if they do not.
         """
         has_awaited_blocks = bool(self._awaited_blocks(service_id))
         self.note_call(service_id, owner)

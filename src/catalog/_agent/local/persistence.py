@@ -251,7 +251,7 @@ class RegistrationFiles:
         """Replace the registrations; return when they are on the disk.
 
         Raises:
-            OSError: the file is unchanged.
+            OSError: the file could not be written.
 
         """
         if saved == self.saved:

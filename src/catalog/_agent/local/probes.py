@@ -42,8 +42,6 @@ Result: TypeAlias = tuple[Status, str]
 
 CAUSES_MAX: Final = 8
 """The number of chained exceptions that are searched for the system's reason."""
-TOO_MANY_REQUESTS: Final = 429
-"""The one status that is a warning, as in Consul: the service runs, but is overloaded."""
 REDIRECTS_MAX: Final = 10
 SILENCE_SECONDS: Final = 1.0
 """The time to wait for an answer to a datagram. A missing answer is not an error."""
@@ -145,13 +143,13 @@ async def http(check: HttpCheck, clients: Clients) -> Result:
     code = response.status_code
     text = body.decode(errors="replace")
     output = f"{target}: {code} {response.reason_phrase}: {text}"
-    if code == TOO_MANY_REQUESTS:
+    if code == HTTPStatus.TOO_MANY_REQUESTS:  # as in Consul: the service runs, but is overloaded
         return Status.WARNING, output
     status = Status.PASSING if response.is_success else Status.CRITICAL
     return status, output
 
 
-async def _read_body_prefix(response: Any) -> bytes:
+async def _read_body_prefix(response: httpx.Response) -> bytes:
     """Return the first `OUTPUT_CHARS_MAX` bytes of a response's body."""
     data = bytearray()
     with trio.CancelScope() as scope:
@@ -236,7 +234,7 @@ def _describe_error(error: BaseException) -> str:
         if isinstance(error, ConnectionError) and error.errno:
             return f"{text} ({describe_errno(error.errno)})"
         cause = error.__cause__ or error.__context__ or error
-        error = first_error(cause)
+        error = first_error(cause)  # descend into an exception group, even one without a cause
     return text
 
 

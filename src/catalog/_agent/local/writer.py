@@ -78,7 +78,11 @@ class NodeWriter:
         return await self.servers().do(Services.register_agent, self._local.node)
 
     async def write(self, key: str) -> int:
-        """Write a registration's current state to the catalog, or remove it; return the index."""
+        """Write a registration's current state to the catalog, or remove it; return the index.
+
+        If its token is denied, other tokens are tried, except within a `registering` block. Raises
+        `Denied` if none of them may write it.
+        """
         registration = self._local.in_raft(key)
         token = AGENT if registration is None else registration.token
         try:

@@ -104,7 +104,10 @@ class Pool:
         return self._view
 
     def _build_view(self, now: float) -> WanView:
-        """Combine the members that gossip knows with the saved ones that are still missing."""
+        """Combine the members that gossip knows with the saved ones that are still missing.
+
+        Saved members are forgotten once gossip knows their data centre, or their time is up.
+        """
         members = list(self._members())
         known_datacenters = {member.datacenter for member in members}
         if now >= self._forget_missing_at:
@@ -117,14 +120,23 @@ class Pool:
         return WanView(self._local_datacenter, (*members, *self._missing_members.values()))
 
     async def join(self, seeds: Sequence[rumor.Seed]) -> int:
-        """Join the servers at some addresses; return how many of them answered."""
+        """Join the servers at some addresses; return how many of them answered.
+
+        Raises `Unavailable` if none answers, or if this agent has left the pool.
+        """
         try:
             return await self.gossip.join(seeds)
         except (rumor.JoinFailed, rumor.AgentClosed) as error:
             raise Unavailable(str(error)) from error
 
     async def force_leave(self, name: str) -> None:
-        """Declare that a failed server has left; raise `ValueError` for any other server."""
+        """Declare that a failed server has left.
+
+        Raises:
+            ValueError: the server is unknown or alive.
+            Unavailable: this agent has left the pool.
+
+        """
         members = self.view().members  # this also updates `_missing_members`
         if name in members and name in self._missing_members:
             del self._missing_members[name]
