@@ -43,6 +43,7 @@ async def _outcome(read: Read, steps: tuple[Step, ...], *, values: bool = True) 
     """Compute the outcome of a transaction that changes nothing, by using only reads.
 
     Its only write steps register a node that is unchanged, or destroy a session that is unknown.
+    As in `Transactions.apply`, a successful outcome has no `parts` unless `values` is true.
     """
     reads = tuple(_as_read(step) for step in steps if not isinstance(step, DestroySession))
     outcome: Outcome

@@ -142,7 +142,10 @@ class QueryCache:
     def reading(
         self, key: Hashable, source: Callable[[], ResultSource], linger: float
     ) -> Iterator[CacheEntry]:
-        """Keep an entry current during the block, and for `linger` seconds after it."""
+        """Keep an entry current during the block, and for `linger` seconds after it.
+
+        Readers with the same `key` share an entry. `source` is called only if there is none yet.
+        """
         entry = self._entries.get(key)
         if entry is None:
             entry = self._add(key, source())
@@ -166,7 +169,7 @@ class QueryCache:
             self._evict(oldest_key)
 
     def _add(self, key: Hashable, source: ResultSource) -> CacheEntry:
-        """Create an entry, and start the task that keeps it current."""
+        """Create an entry, and start the task that keeps it current. A failed query evicts it."""
         entry = CacheEntry(source)
         self._entries[key] = entry
 

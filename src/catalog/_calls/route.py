@@ -67,6 +67,7 @@ class Route:
         """Return the handle for the next call, and open the client if this is its first use.
 
         `stale` says that the call is a stale read, for which a subclass may choose another handle.
+        Raises `NoServers` if the agent or client is closed.
         """
         if self.is_closed:
             raise NoServers("this agent or client is closed")
@@ -180,7 +181,8 @@ async def open_client(
     """Open a client whose streams have passed the handshake of an agent's port.
 
     Another data centre (`is_remote_datacenter`) is identified by its name, not by its cluster ID,
-    so it stays reachable after it was rebuilt.
+    so it stays reachable after it was rebuilt. `open_stream` dials an address and makes that
+    handshake. For the other arguments, see `quorum.connect`.
     """
 
     async def open_or_fail(address: str) -> trio.abc.Stream:

@@ -167,7 +167,8 @@ class Servers:
         """Run a query as a possibly blocking or cached read. Its arguments must be hashable.
 
         Such reads share one cached reply, so each caller gets a deep copy. For an immutable reply
-        that costs nothing, because `deepcopy` returns the same object.
+        that costs nothing, because `deepcopy` returns the same object. Only a subscriber
+        (`Following`) gets the shared reply itself.
         """
         fetch = partial(self._query_once, options, query, args, kwargs)
         if options.after is not None:
@@ -227,7 +228,11 @@ class Servers:
         after: int,
         options: ReadOptions,
     ) -> Reply[T]:
-        """Return a reply whose index is above `after`, or the current one when the wait ends."""
+        """Return a reply whose index is above `after`, or the current one when the wait ends.
+
+        `entry` reports the changes, and `fetch` asks a server. The wait ends early in an outage, or
+        if `after` is an index of an earlier cluster.
+        """
         deadline = trio.current_time() + options.wait
         fetch = partial(_fetch_despite_overload, fetch, deadline)
         if entry.current_reply(after) is None:
@@ -258,7 +263,12 @@ class Servers:
     async def _call(
         self, kind: _CallKind, method: Callable[..., Any], args: Any, kwargs: Any
     ) -> Any:
-        """Make a call, repeat or redirect it where that is safe, and translate its errors."""
+        """Make a call, repeat or redirect it where that is safe, and translate its errors.
+
+        A call is repeated after a recovery of the cluster, unless it is a command that may have
+        been applied. A linearizable read is also repeated if its first attempt times out at a busy
+        local replica. A call that only the primary data centre may answer is sent there.
+        """
         route = self.routes(self.datacenter)
         is_command = kind is _CallKind.COMMAND
         is_stale = kind is _CallKind.STALE_READ
@@ -366,6 +376,10 @@ class Results(AsyncIterator[T], Generic[T]):
         return watch is not None and bool(watch.connected)
 
     async def __anext__(self) -> T:
+        """Wait for the next result that differs, and restart the watch after each outage.
+
+        Raises `NoServers` once the agent or client is closed.
+        """
         while True:
             route = self._servers.routes(self._servers.datacenter)
             try:
@@ -416,7 +430,11 @@ def nothing(_registry: object) -> None:
 async def _follow(
     entry: CacheEntry, fetch: Callable[[], Awaitable[Reply[T]]], after: int, options: Following
 ) -> Reply[T]:
-    """Return the next reply for a subscriber; see `Following`."""
+    """Return the next reply for a subscriber whose last one had the index `after`.
+
+    If `entry` lags behind that index, ask a server with `fetch` instead. Raise `Unavailable` if
+    neither answers in time; see `Following`.
+    """
 
     def is_watching() -> bool:
         return entry.connected and entry.reply is not None and entry.reply.index >= after
@@ -431,7 +449,8 @@ async def _follow(
         raise Unavailable(f"no server has answered within {FOLLOW_SECONDS:.1f} s")
     first = entry.reply
     assert first is not None, "`is_watching` implies a reply"
-    if first.index == after and options.is_known(first):
+    is_up_to_date = first.index == after and options.is_known(first)
+    if is_up_to_date:
         with trio.move_on_after(options.wait):
             await entry.until(lambda: entry.reply is not first or not entry.connected)
     reply = entry.reply or first
@@ -470,7 +489,10 @@ async def _wait_for_index_above(entry: CacheEntry, after: int) -> None:
 async def _cached_reply(
     entry: CacheEntry, fetch: Callable[[], Awaitable[Reply[T]]], max_age: float
 ) -> Reply[T]:
-    """Return the cached reply if it is current enough, or if no server answers."""
+    """Return the cached reply if it is at most `max_age` seconds old, or if no server answers.
+
+    Otherwise return the result of `fetch`. Raise `Unavailable` only if nothing is cached.
+    """
     is_too_old = entry.connected and entry.age > max_age
     if entry.reply is None or is_too_old:
         try:
@@ -505,7 +527,11 @@ def _redirect_to_primary(error: Exception, servers: Servers) -> Servers | None:
 
 
 async def _translate_error(error: Exception, route: Route, *, writes: bool) -> Exception:
-    """Convert an error of `quorum` to the one that a user of the registry gets."""
+    """Convert an error of `quorum` to the one that a user of the registry gets.
+
+    `error` is `Stopped`, `Unavailable` or `Denied`. `writes` is true if the call was a command,
+    which a replica may have applied before it stopped.
+    """
     if isinstance(error, quorum.Stopped):
         if writes and error.in_doubt:
             return quorum.Indeterminate(error.reason)
@@ -538,6 +564,7 @@ def _translate_denial(error: Exception) -> Exception:
 
 
 def _has_method(registry_type: type, qualified_name: str) -> bool:
+    """Return whether the registry has an attribute named like the last part of `Class.method`."""
     _, _, name = qualified_name.rpartition(".")
     return hasattr(registry_type, name)
 
