@@ -148,7 +148,8 @@ class KeptRow(Generic[Row]):
         """
         if self._is_permanently_lost:
             raise RowLost(self.lost)
-        if self.lost and not self._desired.has_problem:
+        has_expired_unnoticed = bool(self.lost) and not self._desired.has_problem
+        if has_expired_unnoticed:
             self._desired.mark_in_doubt(self.lost)
         if self._desired.has_problem:  # the caller need not wait for one more attempt to fail
             self._desired.defer(row)
@@ -180,7 +181,7 @@ class KeptRow(Generic[Row]):
 
     @property
     def _is_permanently_lost(self) -> bool:
-        """True once the row is permanently lost."""
+        """True once `_end` has recorded why the row will never be written again."""
         return self._final_reason is not None
 
     def _new_renewal(self, *, ttl: float, sent_at: float) -> LeaseHolder:
@@ -239,19 +240,23 @@ class KeptRow(Generic[Row]):
                 nursery.start_soon(self._desired.run)
                 while True:
                     await self._has_hold.wait()
-                    event_of_hold = self._has_hold
+                    event_before_renewal = self._has_hold
                     await self._renewal.run()
                     if self._is_permanently_lost:
                         return
                     # A write may have noticed the removal first, which replaces the event.
-                    is_removal_noted = self._has_hold is not event_of_hold
+                    is_removal_noted = self._has_hold is not event_before_renewal
                     if not is_removal_noted:
                         self._note_removal()
         finally:
             self._end(ENDED_REASON)
 
     async def _write(self, row: Row, /, *, is_update: bool) -> None:
-        """Change the row if this block holds it, or else acquire a hold."""
+        """Change the row if this block holds it, or else acquire a hold.
+
+        This is the `Write` of `_desired`. It raises `Unavailable` if the hold turns out to be gone,
+        so that the next attempt acquires a new one.
+        """
         if is_update and self._desired.has_problem:
             # An earlier write failed while this update waited for its turn, so leave it to a retry.
             raise Unavailable(self._desired.problem)
@@ -263,20 +268,27 @@ class KeptRow(Generic[Row]):
             raise Unavailable(REMOVED_REASON)
 
     async def _change(self, row: Row) -> bool:
-        """Change the row; return false if the hold is gone."""
+        """Change the row under the current hold. If that is gone, note it and return false."""
         try:
             await self._send(row, is_new_hold=False)
         except Refused as refused:
             if refused.code != NOT_HELD:
                 raise
-            is_removal_noted = not self._has_hold.is_set() or self._is_permanently_lost
-            if not is_removal_noted:
+            is_removal_news = self._has_hold.is_set() and not self._is_permanently_lost
+            if is_removal_news:
                 self._note_removal()
             return False
         return True
 
     async def _acquire(self, row: Row) -> None:
-        """Write the row and hold it. Raise `Unavailable` if too little of its TTL is left."""
+        """Write the row with a new hold, and prepare its renewal.
+
+        Raises:
+            RowHeld: another block's hold is in the way.
+            Refused: the command refused the row, or did not pass it to `KeptTable.hold`.
+            Unavailable: the write took so long that too little of the TTL is left.
+
+        """
         sent_at = trio.current_time()
         try:
             await self._send(row, is_new_hold=True)
@@ -374,7 +386,7 @@ class ExclusiveRow(Leased, KeptRow[Row]):
         self._end(REMOVED_REASON)
 
     async def _keep_alive(self) -> None:
-        """Renew the one hold of this block."""
+        """Renew and watch the block's only hold. When either ends, the row is lost for good."""
         try:
             async with background_tasks() as nursery:
                 nursery.start_soon(self._watch_hold)

@@ -154,6 +154,7 @@ class RelayClient:
         """Renew a claim or a hold, together with this program's other renewals.
 
         Return false if the server has not renewed it. The caller must then send its own command.
+        Raises `Unavailable` or `Indeterminate` if no server answers before the timeout.
         """
         request = self._request_for(token, ttl)
         request.items.append(item)
@@ -176,7 +177,10 @@ class RelayClient:
     # Requests.
 
     def _request_for(self, token: str, ttl: float) -> _Request:
-        """Return a request that has room for one more renewal. Start one if necessary."""
+        """Return a request that has room for one more renewal. Start one if necessary.
+
+        `ttl` is the TTL of that renewal. Raises `NoServers` if the client is closed.
+        """
         if self._nursery.cancel_scope.cancel_called:
             raise NoServers("this client is closed")
         request = self._open_requests.get(token)
@@ -232,7 +236,10 @@ class RelayClient:
     # Choosing a server.
 
     async def _send_until_timeout(self, call: AgentCall, ttl: float) -> Any:
-        """Retry a call through an outage. At the timeout, raise its last failure."""
+        """Retry `_send_once` through an outage. At the timeout, raise the last failure.
+
+        `Overloaded` is raised at once, like any error that does not indicate an outage.
+        """
         failure: QuorumError = Indeterminate(
             f"no server has confirmed the renewal within {self._timeout:g} s: send the next one"
         )
@@ -252,7 +259,10 @@ class RelayClient:
         raise failure
 
     async def _send_once(self, call: AgentCall, ttl: float) -> Any:
-        """Send a call to the preferred server. Leave that server if it is silent or leaderless."""
+        """Send a call to the preferred server. Leave that server if it is silent or leaderless.
+
+        `ttl` is the TTL of what the call keeps alive. It determines how long a silence may last.
+        """
         patience = self._silence_limit(ttl)
         address = await self._connections.reach(self._preferred_addresses())
         try:

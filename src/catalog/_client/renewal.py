@@ -39,9 +39,16 @@ def new_lease_holder(
     renew_fraction: float,
     safe_fraction: float,
 ) -> LeaseHolder:
-    """Return the holder of a lease that was requested at `sent_at`. It logs each failed renewal.
+    """Return the holder of a new lease, which logs and retries each failed renewal.
 
-    It renews after `renew_fraction` of the TTL, and relies on a renewal for `safe_fraction` of it.
+    Args:
+        name: names the lease in the log.
+        renew: sends one renewal. Its result is false if the servers have ended the lease.
+        sent_at: the time from which the first TTL counts.
+        ttl: the TTL in seconds.
+        renew_fraction: the fraction of the TTL after which the lease is renewed.
+        safe_fraction: the fraction of the TTL for which the holder relies on a renewal.
+
     """
 
     async def request() -> object:

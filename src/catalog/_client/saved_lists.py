@@ -208,7 +208,13 @@ class ListDirectory:
         return self._path / f"{name}{SUFFIX}"
 
     def _read(self, key: bytes, codec: Codec[T]) -> T | None:
-        """Return a list, or `None` if it is another cluster's. Raise an error if it is unusable."""
+        """Return a saved answer, or `None` if it is another cluster's.
+
+        Raises:
+            OSError: the file is missing or unreadable.
+            ValueError: the file is damaged, or the answer no longer fits its type.
+
+        """
         file = self._file_of(key)
         data = file.read_bytes()
         signature = data[:SIGNATURE_BYTES]
@@ -245,7 +251,8 @@ class ListDirectory:
         """Replace a list's file, or delete it if `answer` is `None`."""
         file = self._file_of(key)
         is_new = not file.exists()
-        if not answer:
+        is_empty_or_deleted = not answer
+        if is_empty_or_deleted:
             # An empty list is written below. Deleting first removes the old list even if that
             # write fails on a full disk.
             file.unlink(missing_ok=True)

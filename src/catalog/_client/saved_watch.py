@@ -39,14 +39,15 @@ class SavedWatch(AsyncIterator[T], Generic[T]):
         return self._watch.connected and not self._from_disk
 
     async def __anext__(self) -> T:
+        """Return the next result, or the saved one if the first answer is overdue."""
         if self._saved is None:
             return await anext(self._watch)
         read = partial(self._read, self._saved)
         if self._saved.may_use_file:
-            from_disk = await self._saved.read_or_load(read, f"watch of {self._name}")
-            if from_disk is not None:
+            loaded = await self._saved.read_or_load(read, f"watch of {self._name}")
+            if loaded is not None:
                 self._from_disk = True
-                result: T = from_disk.result
+                result: T = loaded.result
                 return result
         elif not self._unread:
             await read()
@@ -54,7 +55,10 @@ class SavedWatch(AsyncIterator[T], Generic[T]):
         return self._unread.pop()
 
     async def _read(self, saved: SavedList[quorum.lowlevel.SeenResult]) -> None:
-        """Wait for the next result, save it, and put it in `_unread`."""
+        """Wait for the next result, save it, and put it in `_unread`.
+
+        If the query fails, delete the saved result, and raise the error.
+        """
         try:
             result = await anext(self._watch)
         except Unavailable:  # the client is closed
