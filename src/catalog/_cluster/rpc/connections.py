@@ -34,7 +34,7 @@ from catalog._cluster.rpc.channel import (
     FrameStream,
 )
 from catalog._cluster.rpc.errors import AgentSilent, ConnectionLost, Unreachable, error_of
-from catalog._cluster.rpc.handshake import RPC_PURPOSE, Handshake, Hello
+from catalog._cluster.rpc.handshake import RPC_PURPOSE, Accepted, Declined, Handshake, Hello
 from catalog._cluster.rpc.identity import ClusterIdentity
 from catalog._cluster.rpc.offers import AgentCall, Method, call_of
 from catalog.errors import NoServers, QuorumError
@@ -125,22 +125,23 @@ class Connection:
         return bool(self._pending)
 
     async def call(self, name: str, body: bytes, patience: float = inf) -> object:
-        """Send an encoded call, and return its result; see `Connections.send` for `patience`.
+        """Call the method `name` with an encoded `body`, and return the result.
 
         The result is the encoded body of the response, unless it came as a delta. A delta has
-        already been decoded.
+        already been decoded. See `Connections.send` for `patience` and for the errors.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
         await self._channel.wait_writable()
         if self.ended.is_set():
             raise Unreachable(f"the agent at {self._address} takes no requests")
+        has_silence_limit = patience < inf
         number = next(self._call_numbers)
         pending = _PendingCall()
         sent_at = trio.current_time()
         self._pending[number] = pending
         self._channel.put(Frame(CALL, number, name, body))
         try:
-            if patience < inf:  # otherwise only `_monitor_liveness` detects a silent agent
+            if has_silence_limit:  # otherwise only `_monitor_liveness` detects a silent agent
                 await self._wait_while_responsive(pending, patience)
             else:
                 await pending.ended.wait()
@@ -248,7 +249,12 @@ class Connection:
         return self.has_pending_calls or (self.usable and not is_idle)
 
     def _handle_frame(self, frame: Frame) -> None:
-        """Hand a response to its call, or note the agent's new cluster ID."""
+        """Hand a response to its call, or note the agent's new cluster ID.
+
+        Raises:
+            OtherCluster: the response comes from a cluster that this end no longer uses.
+
+        """
         if frame.kind == HELLO:
             self._peer_cluster_id = Hello.from_frame(frame).cluster_id
             self._identity.learn(self._peer_cluster_id)
@@ -310,10 +316,19 @@ class Connections:
         return result
 
     async def send(self, address: Address, call: AgentCall, *, patience: float = inf) -> Any:
-        """Send a call to one agent, and return its result.
+        """Send a call to one agent, and return its result or raise the method's error.
 
-        Raise `AgentSilent` if the agent does not even answer a ping for `patience` seconds. By
-        default the call waits for as long as the connection stays open.
+        Args:
+            address: the agent, which is dialed if necessary.
+            call: the method and its arguments.
+            patience: the seconds for which the agent may be silent, even to pings. By default the
+                call waits for as long as the connection stays open.
+
+        Raises:
+            Unreachable: the call was not sent.
+            ConnectionLost: the call was sent, but no response arrived. If `patience` ran out, this
+                is an `AgentSilent`.
+
         """
         body = codec.encode_call(call)
         await self.reach([address])
@@ -331,7 +346,19 @@ class Connections:
         *,
         on_send: Callable[[Address], None] = lambda _address: None,
     ) -> Any:
-        """Send a call to one of several agents. After a failure, retry for `timeout` seconds."""
+        """Send a call to one of several agents, and return its result.
+
+        Args:
+            addresses: returns the agents to choose from, before each attempt.
+            call: the method and its arguments.
+            timeout: the seconds for which to retry after the first failure.
+            on_send: called with the chosen agent before each send.
+
+        Raises:
+            NoServers: no agent answered in time, or these connections are closed.
+            ConnectionLost: the response was lost, and the call is not repeatable.
+
+        """
         deadline: float | None = None
         retry_delays = pauses(BACKOFF_MIN, BACKOFF_MAX, self._random)
         while True:
@@ -370,11 +397,19 @@ class Connections:
             is_last = number == len(addresses)
             head_start = inf if is_last else ATTEMPT_DELAY
             with trio.move_on_after(head_start):
-                while not all(attempt.has_ended for attempt in attempts):
-                    await self._dial_waiters.park()
-                    if connected := self._first_connected(candidates):
-                        return connected
+                if connected := await self._wait_connected(candidates, attempts):
+                    return connected
         raise _unreachable(attempts)
+
+    async def _wait_connected(
+        self, addresses: Sequence[Address], attempts: list[_DialAttempt]
+    ) -> Address | None:
+        """Wait until one of these agents is connected; return `None` if all attempts end first."""
+        while not all(attempt.has_ended for attempt in attempts):
+            await self._dial_waiters.park()
+            if connected := self._first_connected(addresses):
+                return connected
+        return None
 
     def expect_balancer(self, address: Address) -> None:
         """Record that a previously dialed address may be a load balancer; see `Dialer.tries`."""
@@ -400,7 +435,12 @@ class Connections:
     ) -> trio.abc.Stream:
         """Return a stream for another protocol; raise `Unreachable`, or the agent's refusal.
 
-        `relayed` tells the agent that the stream will carry the bytes of a program.
+        Args:
+            address: the agent to dial.
+            purpose: the protocol, such as `REGISTRY`.
+            detail: an argument for the agent's handler of that protocol, such as a data centre.
+            relayed: the stream will carry the bytes of a program.
+
         """
         await self._wait_to_dial()
         stream, hello = await self._dial(address, purpose, detail, relayed=relayed)
@@ -454,13 +494,16 @@ class Connections:
     async def _dial(
         self, address: Address, purpose: str, detail: str, *, relayed: bool = False
     ) -> tuple[trio.abc.Stream, Hello]:
-        """Connect and shake hands; raise `Unreachable`, or the agent's refusal."""
+        """Connect and shake hands; return the stream and the agent's `Hello`.
+
+        The arguments and errors are the same as for `open_stream`.
+        """
         self._raise_if_closed()
         if address not in self._dialers:
             dialer = Dialer([address], seconds=DIAL_SECONDS_MAX, faults=TRANSPORT_ERRORS)
             self._dialers.put(address, dialer)
         try:
-            stream, answer = await on_trio.dial(
+            outcome = await on_trio.dial(
                 self._dialers[address],
                 partial(self._client_handshake, purpose, detail, relayed=relayed),
                 self._nursery,
@@ -470,14 +513,15 @@ class Connections:
         except DialError as error:
             cause = error.errors[-1] if error.errors else error
             raise Unreachable(f"no agent was reached at {error}") from cause
-        if isinstance(answer, Exception):
-            await trio.aclose_forcefully(stream)
-            raise answer
-        return stream, answer
+        if isinstance(outcome, Declined):
+            await trio.aclose_forcefully(outcome.stream)
+            raise outcome.error
+        return outcome.stream, outcome.hello
 
     async def _client_handshake(
         self, purpose: str, detail: str, raw: trio.abc.Stream, address: Address, *, relayed: bool
-    ) -> tuple[trio.abc.Stream, Hello | Exception]:
+    ) -> Accepted | Declined:
+        """Set the options of a new socket, then run `Handshake.client_handshake` on it."""
         if isinstance(raw, trio.SocketStream):
             keep_alive(raw)
             # The agent detects the death of this process when the socket closes, so a forked child

@@ -102,7 +102,11 @@ class Serving:
         return self._by_purpose.total()
 
     async def serve(self, answer: Answer, offers: Offers, raw: trio.abc.Stream) -> None:
-        """Serve one connection until it closes."""
+        """Serve one connection until it closes; log a refusal or a transport error.
+
+        The connection's calls of `offers` are passed to `answer`. A stream for another protocol
+        goes to its handler in `purposes`.
+        """
         host = peer_host(raw, "")
         CALLER_ADDRESS.set(host)
         try:
@@ -119,7 +123,11 @@ class Serving:
     async def _dispatch_stream(
         self, stream: trio.abc.Stream, hello: Hello, host: str, calls: StreamHandler
     ) -> None:
-        """Hand a stream to the handler for its purpose, or tell the caller why it is refused."""
+        """Hand a stream to the handler for its purpose; `calls` is the handler for RPCs.
+
+        A `QuorumError` is re-raised. If the stream has not been accepted yet, the caller first
+        receives that error as the reason for the refusal.
+        """
         is_accepted = False
 
         async def accept() -> trio.abc.Stream:
@@ -143,7 +151,7 @@ class Serving:
     def _count_connection(self, hello: Hello, host: str) -> Iterator[None]:
         """Count a connection during the block; raise `ProtocolError` if it exceeds a limit."""
         if hello.for_program:
-            purpose = "any"
+            purpose = "any"  # programs share one limit for all purposes
             limit = clients_max()
         else:
             purpose = hello.purpose

@@ -25,7 +25,11 @@ class Slots:
 
     @asynccontextmanager
     async def occupy(self, *, for_program: bool) -> AsyncIterator[None]:
-        """Hold a slot during the block, or raise `Overloaded`. An eviction cancels the block."""
+        """Hold a slot during the block, or raise `Overloaded`.
+
+        If no slot is free, an agent evicts the newest holder that is `for_program`. That holder's
+        block is cancelled, and ends without an error.
+        """
         if self._free.value == 0:
             can_evict = not for_program and bool(self._evictable)
             if not can_evict:
