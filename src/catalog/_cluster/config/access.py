@@ -43,7 +43,7 @@ def _to_patterns(value: Sequence[str]) -> tuple[str, ...]:
 
 
 def optional_path(value: Path | str | None) -> Path | None:
-    """Convert an optional setting that names a file or directory to an absolute path."""
+    """Convert an optional setting to an absolute path; raise `ConfigError` if it is empty."""
     if value == "":  # as from an unset variable; `Path` would take the working directory
         raise ConfigError("the path of a file or directory is empty: give one, or omit the setting")
     return None if value is None else absolute_path(value)

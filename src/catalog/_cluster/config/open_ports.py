@@ -13,10 +13,12 @@ from catalog.errors import ConfigError
 
 
 def check_protection(config: AgentConfig) -> None:
-    """Raise `ConfigError` if unauthenticated peers could connect; with `insecure`, only warn."""
-    insecure_variable = os.environ.get("QUORUM_INSECURE", "").lower()
-    is_insecure = config.insecure or insecure_variable in ("1", "true", "yes", "on")
-    if is_insecure or config.read_secret():
+    """Raise `ConfigError` if peers on other machines could connect without authentication.
+
+    Nothing is refused if the operator accepts that risk with `insecure`, or if the cluster has a
+    secret, which authenticates all peers. In both cases, the remaining risks are logged.
+    """
+    if _allows_insecure(config) or _has_secret(config):
         for warning in agent_warnings(config):
             log_event(WARNING, "unsafe_settings", "%(reason)s", reason=warning)
         return
@@ -25,12 +27,23 @@ def check_protection(config: AgentConfig) -> None:
         raise ConfigError(refusal)
 
 
+def _allows_insecure(config: AgentConfig) -> bool:
+    """Return whether `insecure` is set, in the settings or by `QUORUM_INSECURE`."""
+    variable = os.environ.get("QUORUM_INSECURE", "").lower()
+    return config.insecure or variable in ("1", "true", "yes", "on")
+
+
+def _has_secret(config: AgentConfig) -> bool:
+    return bool(config.read_secret())
+
+
 def _refusals(config: AgentConfig) -> Iterator[str]:
     """Yield the reasons why an agent without a secret must not start."""
     override = (
         "If you trust the whole network, use `--insecure`, `insecure=True` or QUORUM_INSECURE=1"
     )
     if config.tls is not None:
+        # Only a gossip key can be missing, and its warning ends with "set encrypt" or the like.
         for warning in agent_warnings(config):
             yield f"this agent has not started, because {warning} on all agents. {override}"
         return
@@ -46,7 +59,7 @@ def _refusals(config: AgentConfig) -> Iterator[str]:
 
 def agent_warnings(config: AgentConfig) -> Iterator[str]:
     """Yield the warnings about the ports for Raft, gossip and requests."""
-    if config.read_secret():
+    if _has_secret(config):
         if config.acl.enabled:
             yield (
                 "access control does not restrict programs that have the cluster secret: they can "

@@ -54,16 +54,16 @@ class SavedFile(Generic[T]):
     def save(self, value: T) -> None:
         """Replace the file durably; only its owner may read it, because it may contain secrets.
 
+        Without a `directory`, nothing is saved.
+
         Raises:
-            OSError: the file is unchanged.
+            OSError: the file cannot be written.
 
         """
         if self.directory is None:
             return
         plain = _converter().unstructure(value, self.kind)
-        text = plain
-        if self._is_json:
-            text = json.dumps({"format": FORMAT} | plain, indent=2)
+        text = json.dumps({"format": FORMAT} | plain, indent=2) if self._is_json else plain
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_durably(self.directory / self.name, f"{text}\n".encode(), mode=0o600)
 
@@ -82,6 +82,7 @@ class SavedFile(Generic[T]):
         return self.name.endswith(".json")
 
     def _parse(self, data: bytes) -> T:
+        """Decode the file's content; raise `StartError` if its format version is unsupported."""
         plain = json.loads(data) if self._is_json else data.decode().strip()
         if isinstance(plain, dict):
             file_format = plain.pop("format", UNNAMED_FORMAT)
