@@ -168,7 +168,7 @@ def _remove_departed(
 def _remove_learners(
     members: quorum.lowlevel.Members, states: Mapping[str, ServerState], config: AutopilotConfig
 ) -> Decision | None:
-    """Remove a learner that has failed, has lost its data, or is unknown to gossip."""
+    """With `remove_lost`, remove a learner that is dead, lacks its data, or is not in gossip."""
     if not config.remove_lost:
         return None
     for name in members.learners:
@@ -181,10 +181,7 @@ def _promote(
     members: quorum.lowlevel.Members, states: Mapping[str, ServerState], config: AutopilotConfig
 ) -> Decision | None:
     """Promote a stable learner, in place of a silent voter if there is one."""
-    may_replace = config.remove_lost and len(members.voters) >= config.voters_min
-    silent_voters = [name for name in members.voters if may_replace and states[name].silent]
-    # Failed voters come first.
-    silent_voters.sort(key=lambda name: states[name].status is GossipStatus.ALIVE)
+    silent_voters = _replaceable_voters(members, states, config)
     contact_ages = [
         states[name].seconds_since_contact for name in members.voters if not states[name].silent
     ]
@@ -193,7 +190,7 @@ def _promote(
     for name in members.learners:
         state = states[name]
         is_stable = state.healthy and state.stable >= stable_min
-        if not (state.eligible and is_stable):
+        if not state.eligible or not is_stable:
             continue
         promoted = evolve(without(members, name), voters=[*members.voters, name])
         reason = f"{name} has been healthy for {state.stable:.0f} s: it becomes a voter"
@@ -204,6 +201,17 @@ def _promote(
         if len(promoted.voters) <= SERVERS_MAX and _has_healthy_majority(promoted.voters, states):
             return Decision(promoted, reason)
     return None
+
+
+def _replaceable_voters(
+    members: quorum.lowlevel.Members, states: Mapping[str, ServerState], config: AutopilotConfig
+) -> list[str]:
+    """Return the silent voters that a learner may replace; those that gossip has lost are first."""
+    may_replace = config.remove_lost and len(members.voters) >= config.voters_min
+    if not may_replace:
+        return []
+    silent_voters = [name for name in members.voters if states[name].silent]
+    return sorted(silent_voters, key=lambda name: states[name].status is GossipStatus.ALIVE)
 
 
 def _add_learner(

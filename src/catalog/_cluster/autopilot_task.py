@@ -76,7 +76,7 @@ class Autopilot:
         self._server.amend_statistics = self._amend_statistics
 
     async def run(self) -> None:
-        """Apply the rules until cancelled."""
+        """Apply the rules whenever this server leads, and log why it has no leader otherwise."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_leader_changes)
             nursery.start_soon(self._log_quorum_loss)
@@ -127,7 +127,10 @@ class Autopilot:
             self._own_status.last_exclusion = reason
 
     async def _ask_why_excluded(self) -> str:
-        """Return the first reason that another server gives for excluding this one, or ""."""
+        """Return the first reason that another server gives for excluding this one.
+
+        The result is empty if no server gives a reason, or as soon as this server has a leader.
+        """
         me = self._server.name
         others = [name for name in self._agents.servers if name != me]
         for name in others:
@@ -140,7 +143,15 @@ class Autopilot:
     # For `catalog._cluster.operator`.
 
     async def remove(self, name: str) -> int:
-        """Remove a server; return the index of the new configuration."""
+        """Remove a server from the Raft configuration; return the index of the new configuration.
+
+        Raises:
+            NotLeader: this server is not the leader.
+            ValueError: the server is not in the configuration, or is the only voter.
+            Unavailable: Raft refuses the change for now.
+            Indeterminate: the change was not confirmed in time.
+
+        """
         check_leader(self._server)
         async with self._change_lock:
             members = self._members
@@ -157,7 +168,14 @@ class Autopilot:
             return await self._change_members(remaining)
 
     async def transfer(self, to: str | None = None) -> str:
-        """Transfer leadership to the voter `to`, by default the `successor`; return its name."""
+        """Transfer leadership to the voter `to`, by default the `successor`; return its name.
+
+        Raises:
+            NotLeader: this server is not the leader.
+            ValueError: `to` is not a voter.
+            Unavailable: there is no successor, or the transfer was refused or timed out.
+
+        """
         check_leader(self._server)
         successor = self.successor() if to is None else to
         if successor is None:
@@ -176,7 +194,7 @@ class Autopilot:
         return successor
 
     async def hand_over(self) -> None:
-        """Transfer leadership if this server leads and another voter can take over."""
+        """Transfer leadership if this server leads and has a `successor`; only log a failure."""
         if self._server.is_leader and self.successor():
             try:
                 await self.transfer()
@@ -185,7 +203,10 @@ class Autopilot:
                 log_event(INFO, "transfer_failed", text, server=self._server.name, error=str(error))
 
     def successor(self) -> str | None:
-        """Return the best next leader: the live voter with the longest log, unless it diverged."""
+        """Return the best next leader, or `None` if there is no candidate.
+
+        This is the live voter with the longest log, among those whose state has not diverged.
+        """
         statistics = self._server.statistics()
         voters = statistics.members.voters
         eligible = (set(voters) & self._agents.servers.keys()).difference(statistics.diverged)
@@ -271,17 +292,17 @@ class Autopilot:
         """Describe why there is no leader: for how long, who votes, and why some cannot."""
         now = trio.current_time()
         if self._server.leader is not None:
-            since = " that a majority confirms"
+            qualifier = " that a majority confirms"  # Raft has not noticed the outage yet
         elif self._leader_lost_at is None:
-            since = f" since this one started {now - self._started_at:.0f} s ago"
+            qualifier = f" since this one started {now - self._started_at:.0f} s ago"
         else:
-            since = f" for {now - self._leader_lost_at:.0f} s"
+            qualifier = f" for {now - self._leader_lost_at:.0f} s"
         voters = self._members.voters
         reasons = {name: self._why_cannot_vote(name) for name in voters}
         missing = ", ".join(f"{name} {reason}" for name, reason in reasons.items() if reason)
         voter_names = ", ".join(voters) or "unknown"
         parts = [
-            f"the servers have had no leader{since}",
+            f"the servers have had no leader{qualifier}",
             f"voters: {voter_names}",
             missing or "all of them respond, so they should elect one soon",
         ]
@@ -422,6 +443,8 @@ class Autopilot:
 
         Any other server would make the cluster refuse the commands that it lacks, even as a
         learner. The reason for excluding it is logged, and is stored for `why_excluded`.
+
+        `problems` is the result of `_probe_servers`. Servers that do not respond are left out.
         """
         voters = self._members.voters
         candidates = [
@@ -449,7 +472,8 @@ class Autopilot:
     async def _commands_of_all_voters(self) -> set[str]:
         """Return the commands that all voters have.
 
-        Voters that run this server's release have its commands, so only the others are asked.
+        Voters that run this server's release have its commands, so only the others are asked. A
+        voter that does not answer is ignored.
         """
         statistics = self._server.statistics()
         common = set(self._own_status.command_names)
@@ -463,7 +487,13 @@ class Autopilot:
     def _server_states(
         self, problems: Mapping[str, str], compatible: set[str]
     ) -> dict[str, ServerState]:
-        """Combine the views of gossip, Raft and the health probes, as input for `decide`."""
+        """Combine the views of gossip, Raft and the health probes, as input for `decide`.
+
+        Args:
+            problems: the result of `_probe_servers`.
+            compatible: the result of `_compatible_non_voters`.
+
+        """
         now = trio.current_time()
         tracker = self._tracker
         statistics = self._server.statistics()
@@ -497,6 +527,7 @@ class Autopilot:
         }
 
     def _gossip_status(self, name: str) -> GossipStatus:
+        """Return a server's state in gossip. A live one without our data counts as lost."""
         agent = self._servers.get(name)
         if agent is None:
             return GossipStatus.UNKNOWN
@@ -524,7 +555,13 @@ class Autopilot:
         return self._server.statistics().members
 
     async def _change_members(self, members: quorum.lowlevel.Members) -> int:
-        """Change the configuration; return the index of the new one."""
+        """Change the configuration; return the index of the new one.
+
+        Raises:
+            Unavailable: Raft refuses the change for now.
+            Indeterminate: the change was not confirmed within `CHANGE_SECONDS_MAX`.
+
+        """
         expected = self._server.statistics().members_index
         try:
             with trio.fail_after(CHANGE_SECONDS_MAX):

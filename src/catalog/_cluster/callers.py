@@ -103,6 +103,14 @@ def needs(*wanted: Need | NeedsOf) -> Callable[[F], F]:
 
     Permissions are checked before a command is logged. With no arguments, any valid token is
     accepted. An overriding method does not inherit the declaration.
+
+    Args:
+        wanted: permissions, or functions that compute them for a call. A function receives `self`,
+            and those of the method's arguments that it names as its own parameters.
+
+    Raises:
+        TypeError: a function names a parameter that the method does not have.
+
     """
     fixed = [need for need in wanted if isinstance(need, Need)]
     functions = [(need, _argument_names(need)) for need in wanted if not isinstance(need, Need)]
@@ -147,7 +155,10 @@ def needs_of(method: Callable[..., Any], owner: object, arguments: Mapping[str, 
 
 
 def _is_built_in(method: Callable[..., Any], owner: object) -> bool:
-    """Return whether a method belongs to a class of `catalog`, rather than to the application."""
+    """Return whether a method is built in, rather than written by the application.
+
+    It is if a class of `catalog` defines it, or if its owner sets the attribute `is_built_in`.
+    """
     our_classes = (cls for cls in type(owner).__mro__ if cls.__module__.startswith("catalog."))
     is_ours = any(getattr(cls, method.__name__, None) is method for cls in our_classes)
     return is_ours or getattr(owner, "is_built_in", False)

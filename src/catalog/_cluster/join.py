@@ -49,12 +49,20 @@ async def join_cluster(
     An agent that is serverless, or that `was_member` before its restart, makes one attempt and then
     starts alone. The others may start later, and gossip keeps trying to reach them.
 
+    Args:
+        config: the agent's settings.
+        gossip: the agent's gossip.
+        connections: used to ask a seed why it cannot be joined.
+        discover: returns further addresses to join.
+        was_member: the agent has belonged to a cluster before.
+        random: the source of jitter for the retries.
+
     Returns:
         False if the agent is alone although its seeds name others.
 
     Raises:
-        StartError: no agent answered within `config.retry_join` seconds, or the seeds belong to
-            another cluster or data centre.
+        StartError: the agent may not start alone, and no agent answered within `config.retry_join`
+            seconds, or a seed belongs to another cluster or data centre.
 
     """
     seeds: Sequence[rumor.Seed] = config.join if discover is None else (*config.join, discover)
@@ -78,7 +86,13 @@ async def _join_with_retries(
     seeds: Sequence[rumor.Seed],
     random: Random,
 ) -> None:
-    """Try to join for `config.retry_join` seconds, and then raise `StartError`."""
+    """Try to join until an attempt succeeds.
+
+    Raises:
+        StartError: the agent is still alone after `config.retry_join` seconds, or a seed belongs to
+            another cluster or data centre.
+
+    """
     deadline = trio.current_time() + config.retry_join
     outage = Outage()
     retry_delays = pauses(*RETRY_SECONDS, random)

@@ -67,7 +67,7 @@ class StoredKeyring(rumor.Keyring):
         self._is_loaded = True
 
     def install(self, key: bytes) -> None:
-        """See `rumor.Keyring.install`."""
+        """Install a key as `rumor.Keyring` does, but save the change first."""
         if self._is_loaded and key not in self.keys:
             # Try it on a copy first, so that a key that is refused never reaches the file.
             trial = rumor.Keyring(self.primary, *self.keys)
@@ -76,14 +76,14 @@ class StoredKeyring(rumor.Keyring):
         super().install(key)
 
     def use(self, key: bytes) -> None:
-        """See `rumor.Keyring.use`."""
-        if key in self.keys:
+        """Make a key the primary one as `rumor.Keyring` does, but save the change first."""
+        if key in self.keys:  # otherwise the base class refuses
             self._write(key, self.keys)
         super().use(key)
 
     def remove(self, key: bytes) -> None:
-        """See `rumor.Keyring.remove`."""
-        if key != self.primary:
+        """Remove a key as `rumor.Keyring` does, but save the change first."""
+        if key != self.primary:  # otherwise the base class refuses
             remaining = tuple(held for held in self.keys if held != key)
             self._write(self.primary, remaining)
         super().remove(key)
@@ -108,8 +108,12 @@ class StoredKeyring(rumor.Keyring):
 def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | None:
     """Return the keys of the LAN or WAN pool, or `None` if its gossip is not encrypted.
 
+    If the cluster has a secret, the keys are derived from it. Otherwise they come from the setting
+    `encrypt` or `encrypt_wan`, and from the keys that are saved in `data_dir`.
+
     Raises:
-        StartError: the file is corrupt or cannot be read.
+        ConfigError: the secret cannot be used.
+        StartError: the file is corrupt, or cannot be read or written.
 
     """
     setting = config.encrypt_wan if wan else config.encrypt
@@ -175,33 +179,31 @@ async def change_keys(
     force: bool,
     expected: Callable[[], Awaitable[Iterable[str]]] | None = None,
 ) -> KeysReport:
-    """List or change the keys of a gossip pool.
+    """List or change the keys of a gossip pool, and report how many agents hold each key.
 
-    Without `force`, a change that would lock out a failed member is refused. After a restart of all
-    servers, gossip has forgotten the failed members, so `expected` may return the names of all
-    agents that belong to the pool.
+    Args:
+        gossip: this agent's member of the pool.
+        config: this agent's settings.
+        action: the operation that all members perform.
+        key: the key that the action concerns; `LIST` ignores it.
+        force: change the keys even if that locks out failed members.
+        expected: returns the names of all agents that belong to the pool. After a restart of all
+            servers, gossip has forgotten the failed ones.
 
     Raises:
-        ValueError: gossip is not encrypted, or the key is invalid; nothing was changed.
-        Unavailable: some agents are out of reach; the request can be repeated.
+        ValueError: gossip is not encrypted, its keys come from the secret, or the key is invalid.
+        Unavailable: some agents are out of reach, or would be locked out; it can be repeated.
+        Indeterminate: the change has begun, but not every agent has confirmed it.
 
     """
-    if action is not KeyAction.LIST and config.read_secret():  # a restart would undo it
+    is_change = action is not KeyAction.LIST
+    if is_change and config.read_secret():  # a restart would derive the old keys again
         raise ValueError("the gossip keys come from the secret: replace that instead")
     may_lock_out = action not in (KeyAction.LIST, KeyAction.INSTALL)
     if may_lock_out and not force:
         await _check_all_reachable(gossip, expected)
     try:
-        if action is KeyAction.LIST:
-            report = await gossip.keys.list()
-        elif action is KeyAction.INSTALL:
-            report = await gossip.keys.install(key)
-        elif action is KeyAction.USE:
-            report = await gossip.keys.use(key, force=force)
-        elif action is KeyAction.REMOVE:
-            report = await gossip.keys.remove(key, force=force)
-        else:
-            report = await gossip.keys.rotate(key, force=force)
+        report = await _run_action(gossip, action, key, force=force)
     except rumor.KeysIncomplete as error:
         if error.has_begun:
             raise Indeterminate(error.reason) from error
@@ -214,6 +216,21 @@ async def change_keys(
         primary=dict(report.primary),
         silent=tuple(report.silent),
     )
+
+
+async def _run_action(
+    gossip: rumor.Agent, action: KeyAction, key: bytes, *, force: bool
+) -> rumor.KeyReport:
+    """Call the method of `gossip.keys` that corresponds to an action."""
+    if action is KeyAction.LIST:
+        return await gossip.keys.list()
+    if action is KeyAction.INSTALL:
+        return await gossip.keys.install(key)
+    if action is KeyAction.USE:
+        return await gossip.keys.use(key, force=force)
+    if action is KeyAction.REMOVE:
+        return await gossip.keys.remove(key, force=force)
+    return await gossip.keys.rotate(key, force=force)
 
 
 async def _check_all_reachable(

@@ -39,14 +39,14 @@ async def repeat_while_leading(
     *,
     wait_change: Callable[[], Awaitable[None]],
 ) -> None:
-    """Run the work repeatedly while this server is the leader, until cancelled.
+    """Run the work repeatedly while this server is the leader, until the server stops.
 
     The work runs for one term: it begins when the state has all acknowledged writes, and is
     cancelled when leadership is lost.
 
     Args:
         server: the Raft server.
-        work: returns the seconds until it is due again. After an error it is repeated.
+        work: returns the seconds until it is due again. After a `QuorumError` it is retried.
         wait_change: waits for a change that makes the work due.
 
     """

@@ -142,7 +142,7 @@ class KnownAgents:
         and is learned from a handshake instead; see `catalog._cluster.recoveries`.
         """
         agents = sorted(self.known.values(), key=lambda agent: (not agent.alive, not agent.server))
-        for agent in agents:
+        for agent in agents:  # `learn` keeps the first ID that is not empty
             # `split_id` would not do: it removes one suffix, and a forged ID may have two.
             base_id, _, _ = agent.metadata.cluster_id.partition("-")
             self.identity.learn(base_id)
@@ -166,9 +166,21 @@ class KnownAgents:
             base_id, _ = split_id(self.identity.id)
             self._gossip.set_cluster_id(base_id)
         alive_servers = [agent for agent in self.present.values() if agent.server and agent.alive]
-        # Until gossip notices that a server has failed, another agent may have taken over its
-        # address. If that agent forwards requests itself, they would go round in circles. So such
-        # addresses are left out.
+        self.servers = self._usable_addresses(alive_servers)
+        self.conflicting = tuple(server.name for server in alive_servers if self.is_foreign(server))
+        self.advertise_access_control = any(
+            agent.metadata.access_control and agent.health is not MemberHealth.LEFT
+            for agent in self.present.values()
+            if agent.server or agent.alive
+        )
+        self.wake()
+
+    def _usable_addresses(self, servers: list[KnownAgent]) -> dict[str, Address]:
+        """Return the addresses by name of the servers in this list that can take our requests.
+
+        Servers of another cluster are left out. So is a server whose address a forwarding agent has
+        taken over before gossip noticed the failure, because requests would go round in circles.
+        """
         forwarders = {
             agent.address: agent.name
             for agent in self.present.values()
@@ -178,18 +190,11 @@ class KnownAgents:
         def has_lost_address(server: KnownAgent) -> bool:
             return server.address in forwarders and forwarders[server.address] != server.name
 
-        self.servers = {
+        return {
             server.name: server.address
-            for server in alive_servers
+            for server in servers
             if not self.is_foreign(server) and not has_lost_address(server)
         }
-        self.conflicting = tuple(server.name for server in alive_servers if self.is_foreign(server))
-        self.advertise_access_control = any(
-            agent.metadata.access_control and agent.health is not MemberHealth.LEFT
-            for agent in self.present.values()
-            if agent.server or agent.alive
-        )
-        self.wake()
 
 
 def _is_present(agent: KnownAgent) -> bool:

@@ -64,7 +64,7 @@ class AgentMetadata:
     """The agent's version of quorumkit; empty if `meta` leaves no room for it."""
 
     def to_meta(self) -> dict[str, str]:
-        """Return the map that gossip sends."""
+        """Return the map that gossip sends. It includes `version` only if there is room."""
         meta = {"role": self.role.value, "dc": self.datacenter}
         if self.node_id:
             meta["id"] = self.node_id
