@@ -69,6 +69,7 @@ class _Disk(DataDirectory):
     storage: quorum.storage.Storage | None = None
 
     def open_storage(self) -> quorum.storage.Storage:
+        """Return the same storage after each restart, so that the log survives a crash."""
         if self.storage is None:
             self.storage = super().open_storage()
         return self.storage
@@ -121,6 +122,10 @@ class Cluster:
 
         A node that has run before keeps its data. A new one is a server if its name begins with
         `s`. `registry` replaces the node's previous class, as in an upgrade.
+
+        Raises:
+            AssertionError: the node has not joined within two minutes.
+
         """
         self.start_soon(name, registry)
         problem = f"{name} has not joined the others, or has left again,"
@@ -141,7 +146,10 @@ class Cluster:
         self._nursery.start_soon(self._run, machine, machine.scope)
 
     async def crash(self, name: str) -> None:
-        """Stop a node without notifying the others. Only a server's data survives."""
+        """Stop a node without notifying the others. Only a server's data survives.
+
+        Before a server crashes, `compare` is called, because its findings would be lost.
+        """
         machine = self._machines[name]
         if machine.scope is None:
             return  # it is not running
@@ -194,7 +202,12 @@ class Cluster:
         self._network.heal()
 
     async def leader(self) -> Agent:
-        """Wait until exactly one running server leads, and return its agent."""
+        """Wait until exactly one running server leads, and return its agent.
+
+        Raises:
+            AssertionError: there is no single leader within two minutes.
+
+        """
 
         def leaders() -> list[Agent]:
             return [agent for agent in self.nodes.values() if agent.raft and agent.raft.is_leader]
@@ -203,7 +216,12 @@ class Cluster:
         return leaders()[0]
 
     async def settle(self) -> None:
-        """Wait until all running servers have applied the same entries, and `compare` them."""
+        """Wait until all running servers have applied the same entries, and `compare` them.
+
+        Raises:
+            AssertionError: they have no leader or do not catch up in time, or have diverged.
+
+        """
         await self.leader()
         await _wait_until(self._have_all_applied, "the servers have not applied the same entries")
         await self.wait_compared()
@@ -217,7 +235,11 @@ class Cluster:
         return all(server.raft.applied_index == last_index for server in self.servers)
 
     async def wait_compared(self) -> None:
-        """Give the servers time to compare their current states, then call `compare`."""
+        """Raise `AssertionError` if the servers' current states differ.
+
+        The servers get a few seconds to compare their states themselves. If they do not, the most
+        advanced replicas are compared directly.
+        """
         goal = max((server.raft.applied_index for server in self.servers), default=0)
         with trio.move_on_after(COMPARISON_SECONDS):
             while len(self.servers) > 1:
@@ -225,7 +247,7 @@ class Cluster:
                 if all(server.raft.statistics().compared >= goal for server in self.servers):
                     return
                 await trio.sleep(POLL_SECONDS)
-        # The servers have not compared their states, as happens without a quorum, so do it here.
+        # Without a quorum, the servers cannot compare their states.
         replicas = [server.replica for server in self.servers if server.raft.applied_index == goal]
         digests = {replica._session.machine.state_digest() for replica in replicas}  # noqa: SLF001
         if len(digests) > 1:

@@ -55,8 +55,8 @@ def simulate(
         registry: the replicated class, or a factory for it.
         workload: one round of application work, which every node repeats; a crash cancels it. It
             raises (`assert`) if a result is impossible. `Unavailable`, `Indeterminate`,
-            `SessionLost` and `trio.TooSlowError` abort only the current round, even if they come
-            from a nursery. It must take its random numbers from `node.random`.
+            `SessionLost`, `RowLost` and `trio.TooSlowError` abort only the current round, even if
+            they come from a nursery. It must take its random numbers from `agent.random`.
         outcome: called at the end of each run with the leader, after the workloads; raises or
             returns False if the state is wrong. It may be async.
         on_leader: see `open_catalog`.
@@ -74,6 +74,7 @@ def simulate(
     Raises:
         SimulationFailed: a run failed, in which case the remaining seeds are skipped; no workload
             completed; or the registry has commands of its own, and none of them succeeded.
+        ValueError: `seconds`, `servers` or `clients` is out of range.
 
     """
     require_valid(seconds=seconds, servers=servers)
