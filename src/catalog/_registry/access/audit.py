@@ -97,7 +97,10 @@ class Audit:
 
 
 def _resource_names(arguments: Mapping[str, object]) -> dict[str, str]:
-    """Return the names among the arguments of a call, and in the value that it writes."""
+    """Return the resource names in a call's arguments and in the value that it writes.
+
+    The result has an entry for each of `NAMES` that occurs. Long names are truncated.
+    """
     candidates = [(name, arguments.get(name)) for name in NAMES]
     for parameter in ("service", "token", "policy", "role"):
         written_value = arguments.get(parameter)

@@ -144,8 +144,10 @@ class CheckedCaller(Caller):
 
     def _with_agent_name(self, need: Need) -> Need:
         """Fill in the name of the called agent, if an `agent` permission names none."""
-        is_this_agent = need.resource == "agent" and not (need.name or need.below)
-        return evolve_unchecked(need, name=self.agent) if is_this_agent else need
+        if need.resource != "agent":
+            return need
+        names_its_agents = need.name or need.below
+        return need if names_its_agents else evolve_unchecked(need, name=self.agent)
 
     def _denial(self, need: Need) -> Denied:
         hint = IMPLICIT if self.accessor == ANONYMOUS.accessor else ""
@@ -208,7 +210,11 @@ class Authorizer:
             self.report(request, "its token does not exist")
 
     def report(self, request: Request, reason: str) -> None:
-        """Warn that a request would be denied. Each warning appears once per `REPORT_SECONDS`."""
+        """Warn that a request would be denied.
+
+        In each window of `REPORT_SECONDS`, repeated warnings and any beyond `REPORTS_MAX` are
+        dropped.
+        """
         now = self.wall_clock()
         if abs(now - self._window_started_at) >= REPORT_SECONDS:  # the clock may be set back
             self._window_started_at = now

@@ -65,6 +65,7 @@ class _Reader:
         self._next = next(self._tokens)
 
     def read(self) -> tuple[Setting, ...]:
+        """Parse the whole text. JSON has braces around its settings, and HCL has none."""
         if not self._is_json:
             return self._parse_block("end", depth=0)
         self._expect("{")
@@ -81,6 +82,7 @@ class _Reader:
         return tuple(settings)
 
     def _parse_setting(self, depth: int) -> Setting:
+        """Parse a name with its value. `depth` is the number of enclosing blocks."""
         name = self._expect("text", "word")
         if depth > DEPTH_MAX:
             raise self._syntax_error(name.line, "too many levels")
@@ -93,6 +95,7 @@ class _Reader:
         return Setting(name.value, (nested,), name.line)
 
     def _parse_value(self, depth: int) -> Value:
+        """Parse a string, a block, or a list of blocks."""
         first = self._expect("text", "{", "[")
         if first.kind == "text":
             return first.value

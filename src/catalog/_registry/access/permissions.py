@@ -66,6 +66,7 @@ class Permissions:
             for rule in rules:
                 self._add(Grant(rule, policy))
         self._prefix_lengths = sorted({len(name) for _, name in self._prefixes}, reverse=True)
+        """The distinct lengths of the prefixes, longest first."""
         self._decision_cache: dict[tuple[str, Access, str], bool] = {}
         """Threads share this cache without a lock, so it cannot be a `BoundedDict`."""
         self._reads_all: dict[str, bool] = {}
@@ -132,7 +133,8 @@ class Permissions:
         """Allow or deny an access to one name, or to a resource that has no names."""
         if resource == ANY_WRITE.resource:  # a rule for any resource is enough
             grants = (grant for _, grant in self._grants() if grant.rule.access.includes(wanted))
-            return self._decision_for(resource, wanted, next(grants, None))
+            first_sufficient = next(grants, None)
+            return self._decision_for(resource, wanted, first_sufficient)
         resource, name = _key(resource, name)
         grant = self._exact.get((resource, name)) or self._longest_prefix_match(resource, name)
         return self._decision_for(resource, wanted, grant)

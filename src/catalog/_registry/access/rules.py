@@ -63,7 +63,8 @@ def parse_rules(text: str) -> tuple[Rule, ...]:
     """Return the rules in a policy's text.
 
     Raises:
-        RulesError: the text is not HCL or JSON, or has an unknown word; the message names the line.
+        RulesError: the text exceeds `RULES_BYTES_MAX`, is not HCL or JSON, or has an invalid or
+            contradictory rule. For an error within the text, the message names the line.
 
     """
     if len(text.encode()) > RULES_BYTES_MAX:
@@ -77,7 +78,7 @@ def parse_rules(text: str) -> tuple[Rule, ...]:
 
 
 def _reject_duplicates(settings: Iterable[Setting]) -> None:
-    """Refuse a name with two values; Consul silently uses the last one."""
+    """Raise `RulesError` for a name with two different values. Consul silently uses the last."""
     values: dict[str, object] = {}
     for setting in settings:
         first_value = values.setdefault(setting.name.lower(), setting.value)

@@ -24,18 +24,24 @@ from quorum import Immutable
 
 NAME: Final = re.compile(r"(builtin/)?[A-Za-z0-9_-]{1,128}")
 """Names of policies and roles, as in Consul."""
+UUID_CHARS: Final = 36
+"""The length of a UUID in its standard form: 32 hexadecimal digits and 4 hyphens."""
 DEFAULTS: Final = {"allow": Access.WRITE, "deny": Access.DENY}
 """The access that `AccessConfig.default_policy` stands for."""
 
 
 def _check_id(_self: object, attribute: Attribute[Any], value: str) -> None:
-    try:
-        # `UUID` also accepts braces or missing hyphens, but those change the length.
-        is_valid = len(value) == len(str(UUID(value)))
-    except (TypeError, ValueError, AttributeError):
-        is_valid = False
-    if not is_valid:
+    if not _is_uuid(value):
         raise ValueError(f"{attribute.name} must be a UUID, not {value!r:.80}")
+
+
+def _is_uuid(text: str) -> bool:
+    """Return whether a string is a UUID of the standard length."""
+    try:
+        UUID(text)
+    except (TypeError, ValueError, AttributeError):  # `UUID` raises any of these for a wrong type
+        return False
+    return len(text) == UUID_CHARS  # `UUID` also accepts braces and missing hyphens
 
 
 def _check_policy_name(_self: object, _attribute: Attribute[Any], value: str) -> None:
@@ -270,7 +276,7 @@ def default_policy_name(default: Access) -> str:
 
 
 def mode_of(enforcement: Enforcement, datacenter: str) -> Mode:
-    """Return the row that stores these settings in a data centre."""
+    """Return the stored form of these settings. `enabled` is stored as the row's key instead."""
     primary = _remote_primary(enforcement.primary_datacenter, datacenter)
     default = DEFAULTS[enforcement.default_policy]
     return Mode(default, datacenter, report_only=enforcement.report_only, primary=primary)
