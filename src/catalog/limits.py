@@ -87,8 +87,8 @@ def integer_range(minimum: int, maximum: float, allowed: str) -> Validator:
     def check(self: object, attribute: Attribute[Any], value: object) -> None:
         if value is None and attribute.default is None:
             return
-        is_valid = isinstance(value, int) and minimum <= value <= maximum
-        if not is_valid or isinstance(value, bool):
+        is_in_range = isinstance(value, int) and minimum <= value <= maximum
+        if not is_in_range or isinstance(value, bool):  # `bool` is a subclass of `int`
             raise ValueError(f"{field_name(self, attribute)} must be {allowed}, not {value!r}")
 
     return check
@@ -102,7 +102,10 @@ check_index: Validator = integer_range(0, math.inf, "None (always), 0 (if absent
 
 
 def duration_range(minimum: float, maximum: float, maximum_text: str) -> Validator:
-    """Return a validator for a range of seconds; it accepts `None` if that is the default."""
+    """Return a validator for a range of seconds; it accepts `None` if that is the default.
+
+    `maximum_text` describes the maximum in the error message, as in "a day".
+    """
 
     def check(self: object, attribute: Attribute[Any], value: float | None) -> None:
         if value is None and attribute.default is None:
@@ -157,7 +160,7 @@ check_names: Validator = each_of(check_name, NAMES_MAX, "names")
 
 
 def check_meta(self: object, attribute: Attribute[Any], value: Mapping[object, object]) -> None:
-    """Reject metadata that is too large, or not a mapping of str to str."""
+    """Reject metadata that is too large, has an empty key, or does not map str to str."""
     if not value:
         return
     where = field_name(self, attribute)
@@ -166,7 +169,7 @@ def check_meta(self: object, attribute: Attribute[Any], value: Mapping[object, o
     for key, text in value.items():
         if not isinstance(key, str) or not isinstance(text, str):
             raise TypeError(f"{where} must map str to str, not {key!r} to {text!r}")
-        check_text(self, attribute, key + text)
+        check_text(self, attribute, key + text)  # checks both strings in one call
         has_valid_lengths = 0 < len(key) <= META_KEY_CHARS_MAX and len(text) <= META_VALUE_CHARS_MAX
         if not has_valid_lengths:
             raise ValueError(
@@ -181,7 +184,7 @@ def field_name(self: object, attribute: Attribute[Any]) -> str:
 
 
 def seconds(value: object) -> Any:
-    """Convert a number of seconds to a float, passing `None` through."""
+    """Convert a finite number of seconds to a float. Pass `None` through, and reject the rest."""
     if value is None:
         return None
     if isinstance(value, bool) or not isinstance(value, (float, int)):

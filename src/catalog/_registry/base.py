@@ -62,7 +62,10 @@ class BaseRegistry(quorum.Guarded):
 
 
 def _required_permissions(call: quorum.Call, owner: object) -> list[Need]:
-    """Return the permissions for a call. `owner` is the part or table that has the method."""
+    """Return the permissions for a call. `owner` is the part or table that has the method.
+
+    Raises `Denied` if an invalid argument prevents computing them.
+    """
     is_table = isinstance(owner, Table | KeptTable)
     if is_table and not hasattr(call.method, "needs"):
         # This applies even in report-only mode. Otherwise anybody could read the tokens' secrets.

@@ -78,7 +78,10 @@ def now() -> quorum.Moment:
 
 
 def _current_call_or_none() -> quorum.Call | None:
-    """Return the running call, or None if a unit test has called a command as a plain method."""
+    """Return the running call, or `None` if a unit test has called a command as a plain method.
+
+    Raises `RuntimeError` in a command of a replicated class that is not `quorum.Guarded`.
+    """
     try:
         return quorum.current_call()
     except RuntimeError:
@@ -113,6 +116,9 @@ def announce(event: str, *details: object) -> None:
     This lets a part react to the removal of a session or node within the same command, without the
     announcing part knowing about it. A part added by an upgrade reacts only once all servers have
     it.
+
+    Each reaction gets `details` as its arguments. Raises `RuntimeError` if reactions are nested
+    more than `REACTION_DEPTH_MAX` deep.
     """
     if (call := _current_call_or_none()) is None:
         return

@@ -63,7 +63,7 @@ class Coordinate:
             return inf
         raw = dist(self.vector, other.vector) + self.height + other.height
         adjusted = raw + self.adjustment + other.adjustment
-        return adjusted if adjusted > 0 else raw
+        return adjusted if adjusted > 0 else raw  # the adjustments may be negative
 
     def visible_to(self, caller: Caller) -> Coordinate | None:
         """See `Caller.visible`."""
@@ -100,7 +100,10 @@ class Coordinates:
     @needs(_permissions_to_update)
     @quorum.command
     def update(self, coordinates: tuple[Coordinate, ...]) -> int:
-        """Store node coordinates, skipping unknown nodes. Return the log index."""
+        """Store node coordinates, skipping unknown nodes. Return the log index.
+
+        Raises `ValueError` if there are no coordinates, or more than `COORDINATES_MAX`.
+        """
         count = len(coordinates)
         if not 0 < count <= COORDINATES_MAX:
             raise ValueError(f"a command has 1 to {COORDINATES_MAX} coordinates, not {count}")

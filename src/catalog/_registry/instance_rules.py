@@ -78,9 +78,11 @@ class Overrides:
 
     def applied_to(self, service: Service) -> Overrides:
         """Return the overrides that a service inherits: none if they concern another service."""
+        if not self:  # neither maintenance nor draining
+            return Overrides()
         is_name_unknown = not self.service_name
         is_same_service = self.service_name.lower() == service.name.lower()
-        if self and (is_name_unknown or is_same_service):
+        if is_name_unknown or is_same_service:
             return evolve(self, service_name=service.name)
         return Overrides()
 
@@ -234,9 +236,9 @@ class InstanceRecord:
         name = newcomer.service.name
         is_same_service = self.service_name.lower() == name.lower()
         is_same_process = any(claim.process == newcomer.process for claim in self.claims)
-        could_return = bool(self.blocks) or self.takes_heartbeats
         if is_same_service or is_same_process:
             return self
+        could_return = bool(self.blocks) or self.takes_heartbeats
         if not self.is_running or not could_return:
             return self
         return evolve(self, down_reason=f"service {name!r} has taken its address and port")
@@ -314,6 +316,7 @@ class InstanceRecord:
         return evolve(self, claims=kept, overrides=overrides)
 
     def _without_claims(self, *, revoking: list[str]) -> InstanceRecord:
+        """Remove all claims, and add the owners in `revoking` to the revoked ones."""
         revoked = (*self.revoked, *revoking)[-CLAIMS_MAX:]
         return evolve(self, claims=(), down_reason="", revoked=revoked)
 
@@ -321,6 +324,7 @@ class InstanceRecord:
         return evolve(self, revoked=tuple(other for other in self.revoked if other != owner))
 
     def _with_overrides(self, overrides: Overrides) -> InstanceRecord:
+        """Replace the overrides. Unless they are empty, record which service they concern."""
         named = evolve(overrides, service_name=self.service_name) if overrides else Overrides()
         return evolve(self, overrides=named)
 
@@ -329,18 +333,22 @@ def takes_address(claim: Claim, before: InstanceRecord, after: InstanceRecord) -
     """Return whether a claim displaces the other instances at its address and port.
 
     It does if it has started its instance there, or moved it there. An additional worker of an
-    instance does not, or two services behind one proxy would keep displacing each other.
+    instance does not, or two services behind one proxy would keep displacing each other. Only a
+    block with a known process and a port can displace others.
+
+    `before` and `after` are the instance's records before and after the claim was written.
     """
     can_displace = claim.is_block and claim.process and claim.service.port
     if not can_displace:
         return False
-    if before.service is None or before.generation != after.generation:
+    is_new_provider = before.generation != after.generation
+    if before.service is None or is_new_provider:
         return True
     return place_of(before.service) != place_of(claim.service)
 
 
 def place_of(service: Service, node_address: str = "") -> tuple[str, int]:
-    """Return the address and the port at which a service listens."""
+    """Return a service's address in lower case, or else `node_address`, and its port."""
     address = service.address or node_address
     return address.lower(), service.port
 
@@ -351,7 +359,7 @@ def resets_tags(before: InstanceRecord, after: InstanceRecord) -> bool:
     With `enable_tag_override`, such tags last until the provider changes its own tags, or until
     `register` is called outside a block. So they survive new workers and restarts.
     """
-    if not (before.claims and after.claims):
+    if not before.claims or not after.claims:  # the instance was absent, or is absent now
         return True
     old = before.claims[-1]
     new = after.claims[-1]

@@ -176,9 +176,10 @@ class KeptInstance:
     def with_tags_of(self, row: InstanceRow) -> KeptInstance:
         """Return the instance with the catalog's tags, if its provider lets others set them."""
         service = self.record.service
-        is_overridden = service and service.enable_tag_override and service.tags != row.service.tags
-        tags = row.service.tags if is_overridden else None
-        return evolve(self, tags=tags)
+        if service is None or not service.enable_tag_override:
+            return evolve(self, tags=None)
+        is_overridden = service.tags != row.service.tags
+        return evolve(self, tags=row.service.tags if is_overridden else None)
 
     def with_results_of(self, row: InstanceRow) -> KeptInstance:
         """Return the instance with the catalog's check results, tags and data centre.
@@ -259,7 +260,10 @@ class KeptInstance:
         return expected_states == row.states
 
     def publish(self) -> None:
-        """Write the instance's `listing` to the catalog, or remove it if it is not running."""
+        """Write the instance's `listing` to the catalog, or remove it if it is not running.
+
+        Its node is added or removed as needed. Raises `Refused` as `add_node` does.
+        """
         listing = self.listing()
         if listing is None:
             if (self.node, self.service_id) in services_part().instance_rows:
@@ -316,7 +320,9 @@ def ttl_of(service: Service) -> float:
 
 
 def add_node(service: Service, datacenter: str, *, node_id: str) -> None:
-    """Add the node of a kept instance, unless it exists. The rules of 0.11 pass no `node_id`.
+    """Add the node of a kept instance unless it exists, and check that the service fits on it.
+
+    An existing node without an ID gets `node_id`. The rules of 0.11 pass an empty one.
 
     Raises:
         Refused: the service needs an agent, an agent has the node's name, or one of the service's

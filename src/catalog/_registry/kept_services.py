@@ -97,7 +97,8 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         """Return `NODE/ID` of the instances that have this ID or this `NODE/ID`.
 
         If any of them is running, the others are left out. Without `default_ids`, an ID that is
-        just the name of its service matches nothing.
+        just the name of its service matches nothing. The result is sorted, and has only instances
+        that the caller may read.
         """
         known = [instance for instance in self._matching(service_id) if instance.record.is_known]
         running = [instance for instance in known if instance.record.is_running]
@@ -125,9 +126,10 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
 
     def count_leases(self) -> int:
         """Return the number of claims that must be renewed. Needs a management token."""
-        names = (name.split("\n") for name in self.ttls.by_name)
-        kinds = [kind for _key, kind, _subject in names]
-        return len(self.claims) + kinds.count(LEASE)
+        components = (name.split("\n") for name in self.ttls.by_name)  # see `ttl_name`
+        kinds = [kind for _key, kind, _subject in components]
+        old_leases = len(self.claims)  # the rows of 0.11, until they are converted
+        return old_leases + kinds.count(LEASE)
 
     def _matching(self, service_id: str) -> Iterable[KeptInstance]:
         """Return the instance with this `NODE/ID`, or else all instances with this ID."""
@@ -186,6 +188,10 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
             report: the heartbeat that has revealed that the claim was lost.
             process: the process that calls `register`. A block's ID already names its own.
 
+        Raises:
+            Refused: the block repeats a claim that was deregistered, or the servers cannot keep
+                the service; see `add_node`.
+
         """
         if self._follows_old_rules():
             return self._old_register(service, datacenter, holder, report)
@@ -223,6 +229,10 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
             claim: names the sender; see `owner_of_heartbeat`.
             written_at: the index of the block's last write, which a restore may have undone.
 
+        Raises:
+            Refused: the sender's claim was deregistered, or the sender is not a block and the
+                service has no TTL check.
+
         """
         if self._follows_old_rules():
             return self._old_heartbeat(key, report, claim, written_at)
@@ -233,7 +243,10 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         return self._take_heartbeat_of_block(instance, report, owner, written_at)
 
     def _take_plain_heartbeat(self, instance: KeptInstance, report: Report) -> bool:
-        """Renew all claims with a TTL check, because the sender may report for any of them."""
+        """Renew all claims with a TTL check, because the sender may report for any of them.
+
+        Returns false if the instance has no claims. Raises `Refused` as `heartbeat` does.
+        """
         record = instance.record
         if not record.claims:
             if PLAIN in record.revoked:
@@ -249,7 +262,10 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     def _take_heartbeat_of_block(
         self, instance: KeptInstance, report: Report, owner: str, written_at: int
     ) -> bool:
-        """Renew a block's claim. Return false if the block must write its claim again."""
+        """Renew a block's claim. Return false if the block must write its claim again.
+
+        Raises `Refused` if the claim was deregistered.
+        """
         if owner in instance.record.revoked:
             raise not_registered(instance.key)
         claim = self._current_claim(instance, owner, written_at)
@@ -273,7 +289,11 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     @needs(_permissions_to_begin)
     @quorum.command
     def begin(self, service: Service, datacenter: str, holder: Holder) -> Receipt | None:
-        """Write a block's first claim, as `register` does. Return `None` if nothing was done."""
+        """Write a block's first claim, as `register` does.
+
+        Returns `None` without writing the claim if the rules of 0.11 still apply, or if the block
+        has already written one.
+        """
         owner = quorum.caller_of(holder.id)
         if self._follows_old_rules():
             return None
@@ -368,7 +388,7 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
 
         This is a command so that its writes are rolled back if a reaction raises.
         """
-        key, kind, subject = name.split("\n")
+        key, kind, subject = name.split("\n")  # see `ttl_name`
         instance = self._instance(key)
         ttl = instance.ttls().get(name)
         if ttl is None:
@@ -451,6 +471,7 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         return self.instances.get(key) or KeptInstance(key)
 
     def _require_known(self, key: str) -> InstanceRecord:
+        """Return an instance's record. Raise `Refused` if it has no claim and no override."""
         record = self._instance(key).record
         if not record.is_known:
             raise not_registered(key)
@@ -465,9 +486,10 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         self.blocks.hold(block.owner, block, evolve(holder, begins=True), ttl=inf)
 
     def _renew(self, instance: KeptInstance, owners: list[str], report: Report | None) -> None:
-        """Store an instance, and restart the leases of these owners.
+        """Restart the leases of these owners, and store the instance if it has changed.
 
-        With a `report`, also apply it to the checks, and restart their TTLs.
+        This revives an instance that is down; see `InstanceRecord.revive`. With a `report`, also
+        apply it to the checks, and restart their TTLs.
         """
         record = instance.record.revive(owners)
         if record is not instance.record:
@@ -501,7 +523,10 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         instance.publish()
 
     def _store(self, instance: KeptInstance) -> None:
-        """Write an instance's row, and update its timers and its blocks, but not the catalog."""
+        """Write an instance's row, and update its timers and its blocks, but not the catalog.
+
+        An instance without claims, overrides and revoked owners is deleted instead.
+        """
         key = instance.key
         record = instance.record
         before = self._instance(key)
@@ -560,7 +585,11 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     # The upgrade from 0.11.
 
     def _follows_old_rules(self) -> bool:
-        """Return whether a server may still run 0.11. Otherwise convert the rows that it wrote."""
+        """Return whether the rules of 0.11 apply, because a server may still run that release.
+
+        Before it returns false, this converts any rows of 0.11. So a command must call it before it
+        reads `instances`.
+        """
         lacks_fields = "kept_services.instances" in quorum.current_call().new_fields
         if lacks_fields or not SHARED_INSTANCE_RULES.is_active():
             return True
@@ -569,6 +598,7 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         return False
 
     def _convert_old_rows(self) -> None:
+        """Replace the rows of 0.11 with instances and blocks."""
         instances, blocks = self._take_old_rows()
         for holder, block in blocks:
             self._put_block(holder, block)

@@ -136,7 +136,8 @@ class OldKeptServices:
     def _old_heartbeat(self, key: str, report: Report, claim: str, written_at: int) -> bool:
         """Renew the named claim, or all claims of the instance if `claim` is empty.
 
-        Returns false if the provider must write its claim again.
+        Returns false if the provider must write its claim again. Raises `Refused` if the named
+        claim was revoked.
         """
         claims = self.claims.where("key", key)
         if claim:
@@ -163,6 +164,7 @@ class OldKeptServices:
         return self._override(key, evolve(self._overrides_of(key), terminating=terminating))
 
     def _old_deregister(self, key: str) -> int:
+        """Remove an instance from the catalog. `_old_instance_removed` then revokes its claims."""
         if (row := self._old_instance(key)) is None:
             raise not_registered(key)
         services_part().deregister_service(row.node, row.service.id)
@@ -170,6 +172,7 @@ class OldKeptServices:
         return now().index
 
     def _old_extend(self, seconds: float) -> None:
+        """Restart every lease, with `seconds` added for its provider to reconnect."""
         for holder, hold in self.claims.holds.scan().items():
             self._start_old_lease(holder, max(hold.ttl, BLOCK_TTL_SECONDS) + seconds)
         if self.claims:
@@ -257,8 +260,9 @@ class OldKeptServices:
 
     # Details.
 
-    def _renew_old_claim(self, claim: str) -> None:
-        for holder, hold in self.claims.holds.where("key", claim).items():
+    def _renew_old_claim(self, name: str) -> None:
+        """Restart the lease of the claim that has this name in `claims`."""
+        for holder, hold in self.claims.holds.where("key", name).items():
             self._start_old_lease(holder, hold.ttl)
 
     def _start_old_lease(self, holder: str, seconds: float) -> None:
@@ -288,7 +292,10 @@ class OldKeptServices:
         return self.overrides.get(key) or OldOverrides()
 
     def _override(self, key: str, overrides: OldOverrides) -> int:
-        """Store an instance's overrides, show them in the catalog, and return the index."""
+        """Store an instance's overrides, show them in the catalog, and return the index.
+
+        Raises `Refused` if the instance is not registered.
+        """
         if self._old_instance(key) is None:
             raise not_registered(key)
         self.overrides.put(key, overrides, ttl=inf)

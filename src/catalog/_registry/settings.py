@@ -25,7 +25,10 @@ class Settings:
     @needs(Need("operator", WRITE))
     @quorum.command
     def set_autopilot(self, config: AutopilotConfig, cas: int | None = None) -> None:
-        """Replace the autopilot's configuration."""
+        """Replace the autopilot's configuration.
+
+        Raises `Refused` unless `cas` is `None`, the stored modify index, or 0 if nothing is stored.
+        """
         old = self.autopilot()
         check_cas(cas, old, "the autopilot's configuration")
         self.rows.put("autopilot", written(ActiveAutopilotConfig(config), old))

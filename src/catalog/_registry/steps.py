@@ -40,13 +40,16 @@ class _Step:
     """The part and the method that get the step's fields."""
 
     def needs(self, _earlier: Sequence[_Step]) -> list[Need]:
-        """Return the permissions for this step, in the state before the whole transaction."""
+        """Return the permissions for this step, in the state before the whole transaction.
+
+        The argument lists the preceding steps. Only `RegisterCheck` depends on them.
+        """
         method, part, arguments = self._call()
         # `Transactions.apply` requires `ANY_WRITE` itself if no step needs a specific write access.
         return [need for need in needs_of(method, part, arguments) if need != ANY_WRITE]
 
     def run(self) -> tuple[Value, ...]:
-        """Carry out the step, or raise `Refused`."""
+        """Carry out the step and return its values, or raise `Refused`."""
         method, part, arguments = self._call()
         method(part, **arguments)
         return self._written_values()
@@ -169,7 +172,7 @@ class ReadKey(_KeyRead):
         return [] if self.required else [Need("key", READ, self.key)]
 
     def run(self) -> tuple[Value, ...]:
-        """Return the key's entry, or nothing if the key is missing and not `required`."""
+        """Return the key's entry. If it is missing, refuse if `required`, or return nothing."""
         entry = self._entry()
         if entry is not None:
             return (entry,)

@@ -67,11 +67,13 @@ class TableListing:
 
         If `field` is given, only rows in which it matches `value` are returned. The field `key`
         stands for the row's key.
+
+        Raises:
+            Refused: there is no such table, or the caller may not know of it.
+            ValueError: the rows have no such field.
+
         """
-        table = next((table for table in _tables_of(registry()) if table.name == name), None)
-        rows = None if table is None else _visible_rows(table)
-        if table is None or rows is None:
-            raise Refused(f"the servers have no table {name!r} that you may read", UNKNOWN_TABLE)
+        table, rows = _require_readable(name)
         if field and field not in ("key", *_fields_of(table.row_type)):
             raise ValueError(f"table {name!r} has no field {field!r}")
         form = quorum.Form(table.row_type)
@@ -83,7 +85,10 @@ class TableListing:
 
 
 def _tables_of(part: object, prefix: str = "") -> Iterator[_TableInfo]:
-    """Yield the tables in a part and in its nested parts, except those that are built in."""
+    """Yield the tables in a part and in its nested parts, except those that are built in.
+
+    `prefix` is the part's field path with a final dot, or empty for the registry itself.
+    """
     kind = type(part)
     is_library_class = kind.__module__.startswith(("catalog.", "quorum."))
     if is_library_class or getattr(kind, "is_built_in", False):
@@ -96,6 +101,14 @@ def _tables_of(part: object, prefix: str = "") -> Iterator[_TableInfo]:
             yield _TableInfo(prefix + name, kind, row_type, value)
         else:
             yield from _tables_of(value, f"{prefix}{name}.")
+
+
+def _require_readable(name: str) -> tuple[_TableInfo, dict[Any, Any]]:
+    """Return a table with its visible rows. Refuse a hidden table exactly like a missing one."""
+    table = next((table for table in _tables_of(registry()) if table.name == name), None)
+    if table is not None and (rows := _visible_rows(table)) is not None:
+        return table, rows
+    raise Refused(f"the servers have no table {name!r} that you may read", UNKNOWN_TABLE)
 
 
 def _visible_rows(table_info: _TableInfo) -> dict[Any, Any] | None:

@@ -67,7 +67,7 @@ class Timers:
             self.by_time.pop((timer.due, name))
 
     def seconds_left(self, name: str) -> float:
-        """Return the time until a deadline, including a lease's second half."""
+        """Return the time until an existing deadline, including a lease's second half."""
         timer = self.by_name[name]
         return timer.due + timer.then - now().time
 
@@ -97,8 +97,10 @@ def expire_due_timers(
 ) -> None:
     """Call `end` for each deadline that has passed. A failure does not delay the others.
 
-    `end` must undo its writes if it raises, as a command does. `describe` names a deadline's
-    subject for the log, because the name itself may be a secret.
+    If `end` raises, that is logged, and it is called again after `RETRY_SECONDS`. It must then have
+    undone its writes, as a command does. Errors that may be specific to this server propagate.
+
+    `describe` names a deadline's subject for the log, because the name itself may be a secret.
     """
     for name in timers.take_due():
         try:

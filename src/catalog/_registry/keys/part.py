@@ -78,7 +78,10 @@ class Keys(quorum.lowlevel.Expiring):
 
     @needs(lambda _self, key: Need("key", READ, key))
     def get(self, key: str) -> Reply[KeyValue | None]:
-        """Return a key with its value. Writes to other keys do not advance the index."""
+        """Return a key with its value. Writes to other keys do not advance the index.
+
+        The reply's value is `None` if the key does not exist.
+        """
         check_key(key)
         if (entry := self.entries.get(key)) is not None:
             return reply(entry, entry.modify_index)
@@ -127,7 +130,10 @@ class Keys(quorum.lowlevel.Expiring):
     @needs(lambda _self, key: Need("key", WRITE, key))
     @quorum.command
     def put(self, key: str, value: bytes, flags: int = 0, cas: int | None = None) -> int:
-        """Write a key without changing its lock holder. Return the log index."""
+        """Write a key without changing its lock holder. Return the log index.
+
+        Raises `Refused` unless `cas` is `None`, the key's modify index, or 0 for a missing key.
+        """
         check_write(key, value, flags, cas)
         old = self.entries.get(key)
         check_cas(cas, old, "key %r", key)
@@ -138,7 +144,11 @@ class Keys(quorum.lowlevel.Expiring):
     @needs(lambda _self, key, recurse: Need("key", WRITE, key, below=recurse))
     @quorum.command
     def delete(self, key: str, cas: int | None = None, *, recurse: bool = False) -> int:
-        """Delete a key, or with `recurse` all keys that start with it. They need not exist."""
+        """Delete a key, or with `recurse` all keys that start with it. Return the log index.
+
+        A missing key is not an error, even with `cas`. Raises `Refused` if the key exists, and
+        `cas` is neither `None` nor its modify index.
+        """
         check_deletion(key, cas, recurse=recurse)
         if recurse:
             self._remove(list(self.entries.starting_with(key).values()))
@@ -153,6 +163,11 @@ class Keys(quorum.lowlevel.Expiring):
         """Lock and write a key unless another session holds it.
 
         Returns the new entry without its value, which the caller already has.
+
+        Raises:
+            Refused: the session does not exist, another session holds the key, or the key's lock
+                delay has not expired.
+
         """
         check_write(key, value, flags)
         require_session(session)
@@ -166,7 +181,10 @@ class Keys(quorum.lowlevel.Expiring):
     @needs(lambda _self, key: Need("key", WRITE, key))
     @quorum.command
     def release(self, key: str, value: bytes, session: str, flags: int = 0) -> int:
-        """Write a key that the session holds, and release it without a lock delay."""
+        """Write a key, release it without a lock delay, and return the log index.
+
+        Raises `Refused` unless the session holds the key.
+        """
         check_write(key, value, flags)
         require_holder(key, self.entries.get(key), session)
         self._write(key, value, flags, NO_SESSION)
@@ -224,7 +242,10 @@ class Keys(quorum.lowlevel.Expiring):
             )
 
     def _write(self, key: str, value: bytes, flags: int, session: str) -> KeyValue:
-        """Write a key, unless that changes nothing. A new holder gets a new lock index."""
+        """Write a key unless that changes nothing, and return its entry.
+
+        `session` is the key's holder from now on. A new holder gets a new lock index.
+        """
         index = now().index
         if (old := self.entries.get(key)) is None:
             tombstone = self.tombstones.pop(key)
@@ -248,7 +269,10 @@ class Keys(quorum.lowlevel.Expiring):
         return new
 
     def _next_lock_index(self, lock_index: int) -> int:
-        """Return a lock index above any that the key may have had, even in forgotten history."""
+        """Return a lock index above any that a key may have had, even in forgotten history.
+
+        `lock_index` is the key's last known one, or 0 if there is none.
+        """
         if lock_index == 0:  # a swept tombstone may have had a higher one
             lock_index = self._floor(SWEPT).lock_index
         return max(lock_index, self._floor(LOST).lock_index) + 1

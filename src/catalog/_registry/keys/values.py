@@ -17,7 +17,7 @@ FLAGS_LIMIT = 2**64
 
 
 def check_key(key: object) -> None:
-    """Reject a key that is empty or too long."""
+    """Reject a key that is not a string, is empty, or is too long."""
     if not isinstance(key, str):
         raise TypeError(f"a key must be a str, not {key!r}")
     if not 0 < len(key) <= KEY_CHARS_MAX:

@@ -70,7 +70,7 @@ check_threshold = integer_range(1, 1000, "a count of 1 to 1000")
 
 
 def check_tags(self: object, attribute: Attribute[Any], value: tuple[object, ...]) -> None:
-    """Reject more than `TAGS_MAX` tags, or more than `TAGS_CHARS_MAX` characters in total."""
+    """Accept at most `TAGS_MAX` strings, with at most `TAGS_CHARS_MAX` characters in total."""
     if len(value) > TAGS_MAX:
         raise ValueError(f"{field_name(self, attribute)}: {len(value)} tags, at most {TAGS_MAX}")
     size = 0

@@ -68,7 +68,11 @@ class Services(ServiceTables):
 
     @needs()
     def lookup(self, name: str, near: str = "", node_meta: Pairs = ()) -> Reply[View]:
-        """Return all instances of a service, including unhealthy ones."""
+        """Return the instances of a service, including unhealthy ones.
+
+        With `node_meta`, return only those whose nodes have that metadata. With `near`, sort them
+        by their distance from that node.
+        """
         view = self._view(name)
         if near or node_meta:
             matching = (row for row in view.instances if has_meta(row.node, node_meta))
@@ -77,7 +81,7 @@ class Services(ServiceTables):
 
     @needs()
     def names(self, node_meta: Pairs = ()) -> Reply[Tags]:
-        """Return the names of all services with their tags."""
+        """Return the names and tags of the services, or only of those on nodes with `node_meta`."""
         if node_meta:
             nodes = (node_row.node.name for node_row in self._nodes_with(node_meta))
             listings = [row.listing for node in nodes for row in self._rows_on(node)]
@@ -92,9 +96,9 @@ class Services(ServiceTables):
     def nodes(
         self, near: str = "", node_meta: Pairs = (), *, instances: bool = True
     ) -> Reply[tuple[NodeView, ...]]:
-        """Return all nodes, sorted by name.
+        """Return the nodes that have `node_meta`, sorted by distance from `near` or else by name.
 
-        Without `instances`, changes to instances do not wake a blocking query.
+        Without `instances`, the views omit them, and their changes do not wake a blocking query.
         """
         node_rows = self._nodes_with(node_meta)
         if instances:
@@ -107,7 +111,7 @@ class Services(ServiceTables):
 
     @needs()
     def node(self, name: str) -> Reply[NodeView | None]:
-        """Return a node with its instances."""
+        """Return a node with its instances. The reply's value is `None` if the node is unknown."""
         node_row = self._find_node(name)
         view = None if node_row is None else self._view_with_instances(node_row)
         return reply(view, index_of(node_topic(name)))
@@ -116,7 +120,10 @@ class Services(ServiceTables):
     def checks(
         self, near: str = "", node_meta: Pairs = (), *, status: Status | None = None
     ) -> Reply[tuple[NodeCheck, ...]]:
-        """Return the checks with a status (any, if `None`), sorted by node and ID."""
+        """Return the checks with `status` (any, if `None`) on the nodes that have `node_meta`.
+
+        They are sorted by node and ID, or first by their distance from the node `near`.
+        """
         nodes = {node_row.node.name: node_row for node_row in self._nodes_with(node_meta)}
         if status is None:
             rows = self.instance_rows.scan().values()
@@ -146,7 +153,7 @@ class Services(ServiceTables):
     # Reads for other parts, such as transactions. They hide nothing, and refuse what is unknown.
 
     def read_node(self, node: str) -> NodeView:
-        """Return a node without its instances."""
+        """Return a node without its instances. Raise `Refused` if it is unknown."""
         return self._require_node(node).view()
 
     def read_instance(self, node: str, service_id: str) -> Instance:
@@ -158,7 +165,7 @@ class Services(ServiceTables):
         return node_row.join(row)
 
     def read_check(self, node: str, check_id: str) -> NodeCheck:
-        """Return a check of a node, or of one of its services."""
+        """Return a check of a node or of one of its services. Raise `Refused` if it is unknown."""
         if (node_row := self._find_node(node)) is None:
             raise unknown_check(check_id, node)
         if (check := self._find_check(node_row, check_id, exact=False)) is None:
@@ -213,6 +220,7 @@ class Services(ServiceTables):
         return required
 
     def _permissions_for_agent(self, node: Node, service: Service | None) -> list[Need]:
+        """Require write access to an agent's node, to the nodes it replaces, and to its service."""
         required = [Need("node", WRITE, node.name)]
         required += self._permissions_for_node(node, update=True, keep_identity=False)
         if service is not None:
@@ -248,7 +256,10 @@ class Services(ServiceTables):
     def _permission_to_change(
         self, node: str, owner: Owner | None, *, remove: bool = False
     ) -> Need:
-        """Require write access to the service if the owner is an instance, or else to the node."""
+        """Require write access to the service if the owner is an instance, or else to the node.
+
+        With `remove`, write access to the node is always sufficient.
+        """
         service_name = owner.service.name if isinstance(owner, InstanceRow) else None
         return need_to_change(self._stored_node_name(node), service_name, remove=remove)
 
@@ -275,6 +286,9 @@ class Services(ServiceTables):
             update: if false, leave an existing node unchanged.
             keep_identity: keep an existing node's role, and its ID unless `node` specifies one. A
                 different ID is then refused while the node's agent is alive.
+
+        Raises:
+            Refused: `cas` does not match, or `keep_identity` forbids the new ID.
 
         """
         old, node = self._old_and_new(node, keep_identity=keep_identity)
@@ -316,6 +330,11 @@ class Services(ServiceTables):
         `status` of their definition. With `keep_checks` the service also keeps its existing check
         definitions. This suits callers that know only its description, such as a script that
         changes its tags.
+
+        Raises:
+            Refused: the node is unknown, `cas` does not match, or a check's ID is taken.
+            ValueError: the service has gossip replication.
+
         """
         self._register(node, service, results=(), cas=cas, keep_checks=keep_checks)
         return now().index
@@ -338,13 +357,7 @@ class Services(ServiceTables):
         if old is not None:
             checks = old.service.checks if keep_checks else service.checks
             service = evolve_unchecked(service, id=old.service.id, checks=checks)
-        states = {} if old is None else dict(old.states)
-        for check_id, check in service.named_checks().items():
-            self._require_free(node, check_id, old)
-            new = CheckState.begin(check_id, check, service.name)
-            if (stored := states.get(check_id)) is not None:
-                new = evolve_unchecked(stored, name=new.name, notes=new.notes, kind=new.kind)
-            states[check_id] = new
+        states = self._states_after_defining(node, service, old)
         for state in results:
             self._require_free(node, state.id, old)
             differs_in_case = state.id not in states and state.id.lower() in map(str.lower, states)
@@ -352,6 +365,22 @@ class Services(ServiceTables):
                 raise Refused(f"check {state.id!r} has another spelling", CHECK_TAKEN)
             states[state.id] = state
         self._put_instance(old, node_row.node.name, service, states)
+
+    def _states_after_defining(
+        self, node: str, service: Service, old: InstanceRow | None
+    ) -> dict[str, CheckState]:
+        """Return the checks of `old` and those that `service` defines. Stored results are kept.
+
+        Raises `Refused` if a check's ID belongs to another owner.
+        """
+        states = {} if old is None else dict(old.states)
+        for check_id, check in service.named_checks().items():
+            self._require_free(node, check_id, old)
+            new = CheckState.begin(check_id, check, service.name)
+            if (stored := states.get(check_id)) is not None:
+                new = evolve_unchecked(stored, name=new.name, notes=new.notes, kind=new.kind)
+            states[check_id] = new
+        return states
 
     @needs(_permission_to_remove_service)
     @quorum.command
@@ -372,6 +401,11 @@ class Services(ServiceTables):
         """Add or replace a check that no agent runs.
 
         The check belongs to the service with `service_id`, or to the node itself if that is empty.
+
+        Raises:
+            Refused: the node or the service is unknown, the check's ID belongs to another owner,
+                or `cas` does not match.
+
         """
         owner: Owner = self._require_node(node)
         if service_id:
@@ -400,7 +434,7 @@ class Services(ServiceTables):
     @needs(_permission_to_set_check)
     @quorum.command
     def set_check(self, node: str, check_id: str, status: Status, output: str = "") -> int:
-        """Store the result of a known check."""
+        """Store a check's result. Raise `Refused` if the node or the check is unknown."""
         self._require_node(node)
         if (check := self._check_to_change(node, check_id)) is None:
             raise unknown_check(check_id, node)
@@ -411,7 +445,11 @@ class Services(ServiceTables):
     @needs(_permission_for_stored_node)
     @quorum.command
     def set_node_health(self, node: str, status: Status, output: str = "") -> int:
-        """Store the health of a node as gossip reports it."""
+        """Store the health of a node as gossip reports it.
+
+        Raises `Refused` if the node is unknown, or if a service has a check with the ID
+        `GOSSIP_CHECK`.
+        """
         node_row = self._require_node(node)
         self._require_free(node, GOSSIP_CHECK, node_row)
         health = evolve_unchecked(ALIVE, status=status, output=output)
@@ -449,6 +487,14 @@ class Services(ServiceTables):
             checks: the checks with their results.
             retag: false to keep the stored tags, if the service has `enable_tag_override`.
 
+        Returns:
+            The index of the service's last change, which is an earlier one if this call has changed
+            nothing. Without a service, the index of this command.
+
+        Raises:
+            Refused: the node is unknown, or a check would take the node's gossip health.
+            ValueError: the service has gossip replication.
+
         """
         for state in checks:
             self._remove_from_other_owner(node, state.id, service)
@@ -465,7 +511,7 @@ class Services(ServiceTables):
         if old is not None and keep_tags:
             service = evolve_unchecked(service, tags=old.service.tags)
         self._put_instance(old, node_row.node.name, service, states)
-        return index_of(service_topic(service.name))  # an earlier one, if nothing has changed
+        return index_of(service_topic(service.name))
 
     def _remove_from_other_owner(self, node: str, check_id: str, service: Service | None) -> None:
         """Remove a check, unless it already belongs to `service` (to the node, if that is `None`).
@@ -501,12 +547,14 @@ class Services(ServiceTables):
         return None if existing is None else existing.owner
 
     def _old_and_new(self, node: Node, *, keep_identity: bool) -> tuple[NodeRow | None, Node]:
-        """Return the row that a node replaces, if any, and the node as it is to be stored."""
+        """Return the row that a node replaces, if any, and the node as it is to be stored.
+
+        See `register_node` for `keep_identity`.
+        """
         if (old := self._find_node(node.name)) is None:
             return None, node
-        if keep_identity and (node.role, node.id) != (old.node.role, old.node.id):
-            node_id = node.id or old.node.id
-            node = evolve_unchecked(node, role=old.node.role, id=node_id)
+        if keep_identity:
+            node = _with_identity_of(old.node, node)
         if old.node.name == node.name:
             return old, node
         # The names differ in case. An agent needs a row with the spelling that gossip uses.
@@ -574,7 +622,7 @@ def has_meta(owner: Node | Service, wanted: Iterable[tuple[str, str]]) -> bool:
 
 
 def tags_of(listings: Iterable[tuple[str, Iterable[str]]]) -> Tags:
-    """Group the tags by service name."""
+    """Merge `(service name, tags)` pairs into the sorted, distinct tags of each service."""
     by_name: dict[str, set[str]] = {}
     for name, tags in listings:
         by_name.setdefault(name, set()).update(tags)
@@ -637,6 +685,13 @@ def require_raft(service: Service) -> None:
     """Raise `ValueError` for a service that the servers must not store."""
     if service.replication != RAFT:
         raise ValueError("a service with gossip replication must be registered with its agent")
+
+
+def _with_identity_of(old: Node, new: Node) -> Node:
+    """Return `new` with the role of `old`, and with the ID of `old` unless it has its own."""
+    if new.role == old.role and new.id == old.id:
+        return new
+    return evolve_unchecked(new, role=old.role, id=new.id or old.id)
 
 
 def _stays_unchanged(old: NodeRow | None, node: Node, *, update: bool) -> bool:

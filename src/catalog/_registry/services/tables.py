@@ -297,6 +297,7 @@ class ServiceTables:
         _record_check_changes(row.node, before=row.states, after={})
 
     def _remove_node(self, row: NodeRow) -> None:
+        """Remove a node with its instances and checks, and let the other parts react."""
         name = row.node.name
         for instance in self._rows_on(name):
             self._remove_instance(instance)
@@ -347,8 +348,11 @@ def _with_indexes(states: States, before: States) -> States:
 def _record_check_changes(
     node: str, before: States, after: States, *, is_redefined: bool = False
 ) -> None:
-    """Advance the indexes of the affected statuses, and announce removed or critical checks."""
-    # `is_redefined` means that the checks' node or service has changed. Lists of checks include it.
+    """Advance the indexes of the affected statuses, and announce removed or critical checks.
+
+    `is_redefined` means that the checks' node or service has changed. That affects the statuses of
+    unchanged checks too, because a listed check includes its node and its service.
+    """
     for check_id in {**before, **after}:
         old = before.get(check_id)
         new = after.get(check_id)

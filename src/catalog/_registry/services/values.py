@@ -45,6 +45,7 @@ from catalog.limits import (
 
 
 def _checks(value: Iterable[Check]) -> tuple[Check, ...]:
+    """Convert to a tuple. Unlike `tuple`, this tells type checkers what the field accepts."""
     return tuple(value)
 
 
@@ -150,7 +151,7 @@ class Service(quorum.Immutable):
         return checks_by_id
 
     def without_credentials(self) -> Service:
-        """Return a copy with any credentials removed from its checks."""
+        """Return the service with any credentials removed from its checks."""
         checks = tuple(map(public_check, self.checks))
         return self if checks == self.checks else evolve_unchecked(self, checks=checks)
 
@@ -224,7 +225,7 @@ class CheckState(quorum.Immutable):
         )
 
     def clipped(self) -> CheckState:
-        """Return a copy with its strings truncated to `OUTPUT_CHARS_MAX` characters."""
+        """Return the state with `output`, `name` and `notes` truncated to `OUTPUT_CHARS_MAX`."""
         longest = max(len(self.output), len(self.name), len(self.notes))
         if longest <= OUTPUT_CHARS_MAX:
             return self
@@ -368,7 +369,7 @@ class View(quorum.Immutable):
     instances: tuple[Instance, ...]
 
     def select(self, *, healthy: bool = False, tag: str | None = None) -> View:
-        """Return a view filtered by health or tag."""
+        """Return a view of the instances that are healthy if `healthy`, and have `tag` if given."""
         if not healthy and tag is None:
             return self
         selected: Sequence[Instance] = self.instances

@@ -73,7 +73,13 @@ class Sessions(quorum.lowlevel.Expiring):
     @needs(_permissions_to_create)
     @quorum.command
     def create(self, session: SessionRecord) -> int:
-        """Create a session. Its node and checks must exist, and no check may be critical."""
+        """Create a session, and return the log index.
+
+        Raises:
+            Refused: its node or one of its checks is unknown, a check is critical, or its ID is
+                taken.
+
+        """
         services: Services = registry().services
         node = services.read_node(session.node).node.name
         for check_id in session.checks:
@@ -92,13 +98,18 @@ class Sessions(quorum.lowlevel.Expiring):
     @needs(Need("session", WRITE, NO_AGENT))
     @quorum.command
     def create_detached(self, session: SessionRecord) -> int:
-        """Create a session that depends only on its TTL, for a program without an agent."""
+        """Create a session that depends only on its TTL, for a program without an agent.
+
+        Returns the log index. Raises `Refused` if the session's ID is taken, or unless it has the
+        node `NO_AGENT`, a TTL and no checks.
+        """
         is_detached = session.node == NO_AGENT and not session.checks
         if not is_detached or session.ttl is None:
             raise Refused(f"a detached session needs the node {NO_AGENT!r}, a TTL, and no checks")
         return self._add(session)
 
     def _add(self, session: SessionRecord) -> int:
+        """Store a new session, and return the log index. Raise `Refused` if its ID is taken."""
         if session.id in self.rows:
             text = f"session {session.id!r} already exists: choose another ID at random"
             raise Refused(text, Refusal.ID_TAKEN)
@@ -120,7 +131,7 @@ class Sessions(quorum.lowlevel.Expiring):
     @needs(_permissions_to_change)
     @quorum.command
     def destroy(self, session: str) -> int:
-        """Destroy a session; an unknown one is not an error."""
+        """Destroy a session, and return the log index. An unknown session is not an error."""
         if (row := self.rows.pop(session)) is not None:
             self.timers.stop(session)
             note_end(_session_topic(session))
