@@ -99,7 +99,7 @@ class RecordPublisher:
         has_switched_to_raft = self._local.in_raft(key) is not None and not self._serverless
         if has_switched_to_raft:
             return None
-        return self._view.indexes.get(("service", name), NO_INDEX)
+        return self._view.indexes.get(("service", name.lower()), NO_INDEX)
 
     async def run(self) -> None:
         """Publish the restored services, and then each registration that is marked as dirty."""

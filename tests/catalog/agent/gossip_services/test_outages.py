@@ -106,6 +106,13 @@ async def test_a_blocking_query_index_is_valid_across_agents(pair, query, autoju
             index = reply.index
 
 
+@pytest.mark.parametrize("name", ["web", "Web"])
+async def test_register_returns_the_index_of_the_service(pair, name):
+    """Names are case-insensitive."""
+    index = await pair[0].register(Service(name, replication="gossip"))
+    assert (await pair[0].lookup(name)).index == index
+
+
 async def test_a_reader_can_change_agents_without_servers(cluster, pair, autojump_clock):
     """Only one of the agents has an answer of the servers."""
     await pair[0].register(WEB)
