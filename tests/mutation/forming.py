@@ -26,7 +26,12 @@ FOLLOWS = IDENTITY + "test_a_client_does_not_follow_an_address_into_another_clus
 @caught_by(NamedTest(FOLLOWS))
 def any_cluster_answers(patch):
     """A client uses whichever cluster has the address."""
-    patch.setattr(ClusterIdentity, "accepts", lambda *_: True)
+
+    def accepts(identity, theirs):
+        # An empty ID must not replace a known one, or the test's cluster may never bootstrap.
+        return bool(theirs) or not identity.id
+
+    patch.setattr(ClusterIdentity, "accepts", accepts)
 
 
 @caught_by(NamedTest(IDENTITY + "test_two_clusters_cannot_be_joined"))
