@@ -567,7 +567,7 @@ class WithReaction(Registry):
 
 
 async def test_an_applications_reaction_sees_only_its_own_rows(autojump_clock):
-    """One from 0.10 need not check which table the row was in."""
+    """It need not check which table the row was in."""
     async with (
         open_cluster(WithReaction, clients=0) as cluster,
         cluster.connect(*SERVERS) as client,

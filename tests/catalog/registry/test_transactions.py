@@ -61,26 +61,25 @@ def full() -> Store:
 
 def test_all_steps_are_one_entry(full: Store) -> None:
     """Each step has a result, and sees the effects of the earlier steps."""
-    answer = transact(
-        full,
-        [
-            ExpectIndex("a", 6),
-            ExpectHolder("lock", "s"),
-            ExpectAbsent("new"),
-            PutKey("new", b"3"),
-            ReadKey("new"),
-            DeleteKey("new"),
-            ReadKey("new", required=False),
-            ReadTree(""),
-            ReadNode("n1"),
-            ReadService("n1", "web"),
-            RegisterCheck("n1", CheckState("c", Status.PASSING), "web"),
-            ReadCheck("n1", "c"),
-        ],
-    )
+    steps_and_value_counts: list[tuple[Step, int]] = [
+        (ExpectIndex("a", 6), 1),
+        (ExpectHolder("lock", "s"), 1),
+        (ExpectAbsent("new"), 0),
+        (PutKey("new", b"3"), 1),
+        (ReadKey("new"), 1),
+        (DeleteKey("new"), 0),
+        (ReadKey("new", required=False), 0),
+        (ReadTree(""), 2),
+        (ReadNode("n1"), 1),
+        (ReadService("n1", "web"), 1),
+        (RegisterCheck("n1", CheckState("c", Status.PASSING), "web"), 1),
+        (ReadCheck("n1", "c"), 1),
+    ]
+    answer = transact(full, [step for step, _ in steps_and_value_counts])
 
     assert answer.ok
-    assert [1, 1, 0, 1, 1, 0, 0, 2, 1, 1, 1, 1] == [len(part.values) for part in answer.parts]
+    for (step, value_count), part in zip(steps_and_value_counts, answer.parts, strict=True):
+        assert value_count == len(part.values), step
     assert b"" == answer.parts[3].values[0].value
     assert b"3" == answer.parts[4].values[0].value
     assert answer.parts[10].values == answer.parts[11].values

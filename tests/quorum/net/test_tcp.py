@@ -36,6 +36,7 @@ from quorum.net._connection import Connection, accept_handshake, initiate_handsh
 from quorum.net._framing import KEEPALIVE, MAGIC, PREFIX, FrameReader, frame
 from quorum.net.wire import Hello, Purpose, SnapshotChunk, encode, encode_chunk, encode_hello
 from quorum.storage._memory_storage import MemorySnapshot
+from quorumkit._dialer import Dialer
 from quorumkit._net.addresses import format_address, parse_address
 from tests.quorum.net.helpers import Mailbox, call, open_links, wait_until
 
@@ -369,11 +370,11 @@ async def test_a_stalled_reader_loses_the_oldest_frames(nursery, pair, monkeypat
     """The outbox has a limit; whole frames are dropped, never parts of them."""
     monkeypatch.setattr(connection, "OUTBOX_BYTES_MAX", 200_000)
     ours, theirs = pair
-    sender = Connection(ours, FrameReader(), nursery)
+    sender = peer.Peer("bob", Dialer((), seconds=1.0))
+    sender.connections.append(Connection(ours, FrameReader(), nursery))
     sender.send([frame(bytes(10_000_000))])  # more than the kernel takes
     for number in range(1000):
         sender.send([frame(b"%d" % number * 300)])
-        sender.drop_excess()
     receiver = Connection(theirs, FrameReader(), nursery)
     received: list[bytes] = []
     with trio.fail_after(5):
