@@ -123,7 +123,7 @@ class AntiEntropy:
             self._schedule_next_full_sync(now)
 
     def _log_failure(self, error: QuorumError, now: float) -> None:
-        """Log a failed sync. During startup that is no outage: the agent is still joining."""
+        """Log a failed sync. During startup it is not an outage: the agent is still joining."""
         text = "changes on this node do not reach the catalog: %(error)s"
         if now < self._startup_ends_at:
             log_event(INFO, "sync_failed", text, error=str(error))
@@ -173,10 +173,12 @@ class AntiEntropy:
         differing = difference(local, stored, outputs=self._compares_outputs)
         known_keys = local.registrations.keys() | self._errors.keys()
         for key in known_keys.difference(differing):
-            if key not in local.changed:
+            has_changed_again = key in local.changed
+            if not has_changed_again:
                 self._mark_in_sync(key)
-        # A removed service may be in the catalog although the agent's token may not read it.
-        hidden = sorted(self._catalog_keys - local.registrations.keys() - stored.keys())
+        # A removed service may still be in the catalog, but be hidden from the agent's token.
+        removed = self._catalog_keys - local.registrations.keys()
+        hidden = sorted(removed - stored.keys())
         self._catalog_keys |= stored.keys()
         candidates = differing + hidden
         return [key for key in candidates if key in changed or not self._is_awaited(key)]
@@ -186,10 +188,12 @@ class AntiEntropy:
         reply = await self._writer.read()
         self.index = max(self.index, reply.index)
         node = self._local.node
-        # The catalog's node may be that of an agent whose name differs only in case.
-        if reply.value is None or reply.value.node.name != node.name:
+        view = reply.value
+        # The lookup ignores case, so it may find another agent's node.
+        is_own_node = view is not None and view.node.name == node.name
+        if not is_own_node:
             return {}
-        return catalog_state_of(reply.value, node.role)
+        return catalog_state_of(view, node.role)
 
     def _is_awaited(self, key: str) -> bool:
         """Return whether a missing service may still be registered again after a restart.
@@ -197,13 +201,14 @@ class AntiEntropy:
         Removing it in the meantime would end the sessions that depend on its checks.
         """
         is_starting = trio.current_time() < self._startup_ends_at
-        return is_starting and key not in self._local.registrations and self._may_reregister(key)
+        is_missing = key not in self._local.registrations
+        return is_starting and is_missing and self._may_reregister(key)
 
     async def _write_all(self, keys: Iterable[str]) -> None:
         """Write registrations concurrently, so that they share log entries.
 
-        A refused or shed write is stored in `_errors`. Any other error is raised once all writes
-        have finished.
+        If the servers refuse a write or are overloaded, the error is stored in `_errors`. Any other
+        error is raised once all writes have finished.
         """
         keys_to_write = [key for key in keys if self._concerns_catalog(key)]
         self._catalog_keys.update(keys_to_write)
@@ -214,7 +219,7 @@ class AntiEntropy:
                 await self._write_one(key)
             except Overloaded as error:  # the rest of the group may have been written
                 self._errors[key] = error
-                self._local.changed[key] = None
+                self._local.changed[key] = None  # retry it with the next write
             except QuorumError as error:
                 failures.append(error)
 
@@ -234,12 +239,7 @@ class AntiEntropy:
         try:
             index = await self._writer.write(key)
         except REFUSALS as error:
-            is_first_refusal = not isinstance(self._errors.get(key), REFUSALS)
-            if is_first_refusal:
-                text = "the catalog does not have %(key)r: %(error)s"
-                subject = "the node" if key == NODE else key
-                log_event(WARNING, "sync_refused", text, key=subject, error=str(error))
-            self._errors[key] = error
+            self._record_refusal(key, error)
             return
         self._indexes[key] = index
         self.index = max(self.index, index)
@@ -247,6 +247,15 @@ class AntiEntropy:
         has_changed_again = key in self._local.changed
         if not has_changed_again:
             self._mark_in_sync(key)
+
+    def _record_refusal(self, key: str, error: Exception) -> None:
+        """Store why a registration was refused. Log only the first of consecutive refusals."""
+        was_refused = isinstance(self._errors.get(key), REFUSALS)
+        if not was_refused:
+            text = "%(key)r could not be written to the catalog: %(error)s"
+            subject = "the node" if key == NODE else key
+            log_event(WARNING, "sync_refused", text, key=subject, error=str(error))
+        self._errors[key] = error
 
     def _mark_in_sync(self, key: str) -> None:
         """Note that the catalog has a registration's current state, and so has accepted it."""

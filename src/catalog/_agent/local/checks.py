@@ -81,9 +81,10 @@ class CheckRunner:
         """Start, restart or stop a check's task, so that it runs the current definition."""
         check = self._registrar.local.definition(check_id)
         task = self._tasks.get(check_id)
+        is_up_to_date = task is not None and task.check == check
+        if is_up_to_date:  # the service was registered again with the same check
+            return
         if task is not None:
-            if task.check == check:
-                return  # the service was registered again with the same check
             task.scope.cancel()
             del self._tasks[check_id]
         if isinstance(check, ActiveCheck):
@@ -126,17 +127,17 @@ class CheckRunner:
 
     async def _watch_alias(self, check_id: str, check: AliasCheck) -> None:
         """Report the status of an alias check's target whenever it changes."""
-        after: int | None = None
+        last_index: int | None = None
         retry_pauses = pauses(*ALIAS_RETRY_SECONDS, self._random)
         while True:
-            options = ReadOptions(after=after, wait=ALIAS_SECONDS)
+            options = ReadOptions(after=last_index, wait=ALIAS_SECONDS)
             try:
                 reply = await self._registrar.read_alias_target(check.node, check_id, options)
             except QuorumError:
                 await trio.sleep(next(retry_pauses))
                 continue
             retry_pauses = pauses(*ALIAS_RETRY_SECONDS, self._random)
-            after = reply.index
+            last_index = reply.index
             status, output = alias_result(check, reply.value, check_id)
             self._registrar.take_result(check_id, status, output)
 

@@ -36,12 +36,14 @@ class Deadlines:
         while self._heap:
             scheduled_at, key = self._heap[0]
             is_obsolete = self._scheduled_at.get(key) != scheduled_at
-            if not is_obsolete:
-                if self._deadline_of(key) <= scheduled_at:
-                    return scheduled_at
-                del self._scheduled_at[key]  # the deadline was postponed or removed
+            if is_obsolete:
+                heappop(self._heap)
+            elif self._deadline_of(key) > scheduled_at:  # it was postponed or removed
+                heappop(self._heap)
+                del self._scheduled_at[key]
                 self.add(key)
-            heappop(self._heap)
+            else:
+                return scheduled_at
         return inf
 
     def due(self, *, now: float) -> list[str]:

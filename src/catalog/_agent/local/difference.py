@@ -37,7 +37,7 @@ def catalog_state_of(view: NodeView | None, role: Role) -> dict[str, Stored]:
     """
     if view is None:
         return {}
-    stored = {NODE: Stored(None, view.checks)}
+    stored = {NODE: Stored(service=None, checks=view.checks)}
     for instance in view.instances:
         is_managed_by_leader = instance.service.id == SERVERS and role is Role.SERVER
         if not is_managed_by_leader:
@@ -58,27 +58,28 @@ def difference(
             matter little.
 
     """
-    return [
-        key
-        for key in sorted(local.registrations.keys() | stored.keys())
-        if _differs(local.in_raft(key), stored.get(key), outputs=outputs)
-    ]
+    keys = sorted(local.registrations.keys() | stored.keys())
+    return [key for key in keys if _differs(local.in_raft(key), stored.get(key), outputs=outputs)]
 
 
 def _differs(ours: Registration | None, theirs: Stored | None, *, outputs: bool) -> bool:
     """Return whether a local registration differs from the catalog's. `None` means it is absent."""
-    if ours is None and theirs is None:
-        return False
     if ours is None or theirs is None:
-        return True
+        are_both_absent = ours is None and theirs is None
+        return not are_both_absent
     if _expected_service(ours, theirs) != theirs.service:
         return True
+    return _checks_differ(ours, theirs, outputs=outputs)
+
+
+def _checks_differ(ours: Registration, theirs: Stored, *, outputs: bool) -> bool:
+    """Return whether the catalog has other checks for a registration, or other states for them."""
     our_states = ours.states
     their_states = {state.id: state for state in theirs.checks}
     if our_states.keys() != their_states.keys():
         return True
     return any(
-        _check_differs(state, their_states[check_id], outputs=outputs)
+        _state_differs(state, their_states[check_id], outputs=outputs)
         for check_id, state in our_states.items()
     )
 
@@ -94,7 +95,7 @@ def _expected_service(ours: Registration, theirs: Stored) -> Service | None:
     return service
 
 
-def _check_differs(ours: CheckState, theirs: CheckState, *, outputs: bool) -> bool:
+def _state_differs(ours: CheckState, theirs: CheckState, *, outputs: bool) -> bool:
     """Return whether two states of a check differ.
 
     If `outputs` is false, a different output counts only while the catalog has no output at all.

@@ -48,7 +48,7 @@ class GroupCommit:
         """The time at which the next write stops waiting for them."""
 
     async def commit(self) -> None:
-        """Return after a write that started after this call.
+        """Wait until a write that started after this call has succeeded.
 
         If the servers are unavailable, the whole group gets that error, because each attempt takes
         seconds. Any other error goes to the caller that performed the write; the others try again.
@@ -56,9 +56,7 @@ class GroupCommit:
         next_write = self._last_started + 1
         self._arrived_callers += 1
         while self._last_succeeded < next_write:
-            failure = self._last_failure
-            if failure is not None and failure.write_number >= next_write:
-                raise copy(failure.error)
+            self._raise_if_failed_since(next_write)
             if self._is_writing:
                 await self._waiters.park()
             elif self._expects_more_callers():
@@ -66,6 +64,12 @@ class GroupCommit:
                     await self._waiters.park()
             else:
                 await self._write_for_group()
+
+    def _raise_if_failed_since(self, write_number: int) -> None:
+        """Raise `Unavailable` if this write, or a later one, found the servers unavailable."""
+        failure = self._last_failure
+        if failure is not None and failure.write_number >= write_number:
+            raise copy(failure.error)  # each caller needs its own traceback
 
     def _expects_more_callers(self) -> bool:
         is_group_complete = self._arrived_callers >= self._expected_callers

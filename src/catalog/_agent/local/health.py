@@ -53,9 +53,9 @@ class CheckRun:
 
     def redefine(self, check: Check, *, service: str = "") -> None:
         """Replace the definition; the status stays until the next result."""
-        new = CheckState.begin(self.state.id, check, service)
+        fresh = CheckState.begin(self.state.id, check, service)
         self.check = check
-        self.state = evolve_unchecked(new, status=self.state.status, output=self.state.output)
+        self.state = evolve_unchecked(fresh, status=self.state.status, output=self.state.output)
 
     def resume(self, status: Status, output: str, *, now: float) -> None:
         """Continue with the result from before the agent's restart."""
@@ -85,11 +85,15 @@ class CheckRun:
         self._logged_output = self.state.output
         self._logged_at = now
 
-    def has_new_reason(self, *, now: float) -> bool:
-        """Return whether to log that the check still fails, but for another reason."""
+    def should_log_new_reason(self, *, now: float) -> bool:
+        """Return whether to log that the check is still failing, but with a different output.
+
+        Such a change is logged at most once in `REMINDER_SECONDS`.
+        """
         is_failing = self.state.status is not Status.PASSING
+        has_new_output = self.state.output != self._logged_output
         is_reminder_due = now - self._logged_at >= REMINDER_SECONDS
-        return is_failing and is_reminder_due and self.state.output != self._logged_output
+        return is_failing and has_new_output and is_reminder_due
 
     def expire(self, *, now: float) -> bool:
         """Make a TTL check critical if its TTL has expired. Return True if the status changed."""
@@ -136,10 +140,11 @@ class CheckRun:
         return None
 
     def _set_status(self, status: Status, output: str, *, now: float) -> bool:
-        """Store a status and an output; return whether the catalog must learn of them at once."""
+        """Store a status and an output; return whether to write them to the catalog now."""
         former = self.state
-        if status is not former.status:
+        has_new_status = status is not former.status
+        if has_new_status:
             self._status_since = now
-        if status is not former.status or output != former.output:
+        if has_new_status or output != former.output:
             self.state = evolve_unchecked(former, status=status, output=clip(output))
         return is_news(status, output, former_status=former.status, former_output=former.output)

@@ -90,15 +90,16 @@ class Owners:
     def note_call(self, service_id: str, owner: str) -> None:
         """Prepare for a block's claim or release, which proves that this block is alive.
 
-        The service's disconnected blocks count as dead at once, so that the call does not take them
-        for running workers.
+        The service's disconnected blocks count as dead at once, so that the call does not mistake
+        them for running workers.
         """
         caller = BlockKey(service_id, owner)
         self._awaited.discard(caller)
         self._deadlines.pop(caller, None)
         claims = self._local.record(service_id).blocks
         blocks = [BlockKey(service_id, claim.owner) for claim in claims]
-        self._declare_dead([block for block in blocks if block in self._deadlines])
+        disconnected = [block for block in blocks if block in self._deadlines]
+        self._declare_dead(disconnected)
 
     def note_life(self, service_id: str) -> None:
         """Note that a service is running, and revive it if another one had taken its address.
@@ -122,7 +123,8 @@ class Owners:
         if has_awaited_blocks:
             with trio.CancelScope(shield=True):  # finish the release even if the caller gives up
                 await trio.sleep_until(self._started_at + RECONNECT_SECONDS)
-            if self._local.record(service_id).claim_of(owner):
+            still_has_claim = self._local.record(service_id).claim_of(owner) is not None
+            if still_has_claim:
                 self._declare_dead(self._awaited_blocks(service_id))
         record = self._local.record(service_id)
         self._update(service_id, record.release(owner))
@@ -144,15 +146,16 @@ class Owners:
         return displaced
 
     def expire(self, now: float) -> None:
-        """Count the blocks as dead that have not reconnected in time."""
+        """Declare dead the blocks that have not reconnected in time."""
         while self.deadline <= now:
             earliest = next(iter(self._deadlines))
             self._declare_dead([earliest])
 
     async def forget_missing(self) -> None:
-        """Wait for the blocks from before the agent's restart, then count the missing as dead."""
+        """Give the blocks from before the restart time to reconnect; declare the rest dead."""
         await trio.sleep_until(self._started_at + REREGISTER_SECONDS)
-        self._declare_dead([block for block in self._awaited if block not in self._hold_counts])
+        missing = [block for block in self._awaited if block not in self._hold_counts]
+        self._declare_dead(missing)
         self._awaited.clear()
 
     def _awaited_blocks(self, service_id: str) -> list[BlockKey]:
@@ -174,11 +177,18 @@ class Owners:
         if has_new_down_reason:
             text = "%(service)s is critical: %(reason)s"
             log_event(WARNING, "owner_lost", text, service=service_id, reason=record.down_reason)
-        registration = self._local.registrations.get(service_id)
-        if registration and record.claims:
-            next_owner = record.claims[-1].owner
-            if next_owner != registration.owner:
-                # An older claim takes over. Its token may have expired, so keep the current one.
-                self._writer.remember_token(service_id, registration.token)
+        self._keep_token_on_takeover(service_id, record)
         self._local.update(service_id, record, now=trio.current_time())
         self._on_change(service_id)
+
+    def _keep_token_on_takeover(self, service_id: str, next_record: InstanceRecord) -> None:
+        """Remember a service's current token if another claim is about to define the service.
+
+        That claim is older, so its own token may have expired.
+        """
+        registration = self._local.registrations.get(service_id)
+        if registration is None or not next_record.claims:
+            return
+        next_owner = next_record.claims[-1].owner
+        if next_owner != registration.owner:
+            self._writer.remember_token(service_id, registration.token)

@@ -48,6 +48,8 @@ T = TypeVar("T")
 REGISTRATIONS: Final = "registrations"
 CLAIMS: Final = "claims"
 RESULTS: Final = "checks"
+NODE_KEY: Final = ""
+"""Stands for the node where the files otherwise have a service ID."""
 MAGIC: Final = b"catalog registrations 2\n"
 DIGEST_BYTES: Final = 16
 RANK_DIGITS: Final = 20
@@ -92,24 +94,24 @@ class SavedInstance:
         return cls(evolve(record, claims=claims), saved_sources)
 
     def defined_by(self, claim: Claim, source: ClaimSource) -> SavedInstance:
-        """Return an instance that `claim` defines.
+        """Return this instance if its newest claim has the given definition, owner and token.
 
-        That is this instance if its newest claim has the same definition, owner and token.
-        Otherwise this instance is out of date, and the result has no claim but `claim`.
+        Otherwise this instance is out of date, so return a new one that contains only `claim`.
         """
-        is_match = (
+        is_current = (
             self.record.service == claim.service
             and self.record.claims[-1].owner == claim.owner
             and self.sources[claim.owner].token == source.token
         )
-        if is_match:
+        if is_current:
             return self
-        return SavedInstance(InstanceRecord(claims=(claim,)), {claim.owner: source})
+        record = InstanceRecord(claims=(claim,))
+        return SavedInstance(record, sources={claim.owner: source})
 
     def without_claims(self) -> SavedInstance:
         """Return an instance with only this one's overrides and revoked owners."""
-        record = self.record
-        return SavedInstance(InstanceRecord(overrides=record.overrides, revoked=record.revoked))
+        record = InstanceRecord(overrides=self.record.overrides, revoked=self.record.revoked)
+        return SavedInstance(record)
 
 
 @frozen
@@ -151,8 +153,8 @@ class SavedRegistrations:
         """
         definitions = self._defining_claims()
         drained = set(self.drained)
-        service_ids = dict.fromkeys([*definitions, *self.maintenance, *self.drained, *instances])
-        service_ids.pop("", None)  # the node's maintenance
+        keys = dict.fromkeys([*definitions, *self.maintenance, *self.drained, *instances])
+        service_ids = [key for key in keys if key != NODE_KEY]
         completed = {}
         for service_id in service_ids:
             instance = instances.get(service_id) or SavedInstance(InstanceRecord())
@@ -161,15 +163,22 @@ class SavedRegistrations:
                 instance = instance.defined_by(claim, source)
             else:
                 instance = instance.without_claims()
-            overrides = Overrides(
-                service_name=instance.record.service_name,
-                maintenance=self.maintenance.get(service_id),
-                is_draining=service_id in drained,
-            )
-            down_reason = self.vacated.get(service_id, "")
-            record = evolve(instance.record, overrides=overrides, down_reason=down_reason)
+            is_draining = service_id in drained
+            record = self._with_saved_state(service_id, instance.record, is_draining=is_draining)
             completed[service_id] = evolve(instance, record=record)
         return completed
+
+    def _with_saved_state(
+        self, service_id: str, record: InstanceRecord, *, is_draining: bool
+    ) -> InstanceRecord:
+        """Return a service's record with the overrides and the down reason that were saved."""
+        overrides = Overrides(
+            service_name=record.service_name,
+            maintenance=self.maintenance.get(service_id),
+            is_draining=is_draining,
+        )
+        down_reason = self.vacated.get(service_id, "")
+        return evolve(record, overrides=overrides, down_reason=down_reason)
 
     def _defining_claims(self) -> dict[str, tuple[Claim, ClaimSource]]:
         """Return the claim that defines each service, with its source, by service ID."""
@@ -282,7 +291,7 @@ class RegistrationFiles:
         try:
             _replace_without_sync(self._results_path, content)
         except OSError as error:
-            text = "the results of checks cannot be saved: %(error)s"
+            text = "cannot save the check results: %(error)s"
             log_event(WARNING, "checks_not_saved", text, error=str(error))
 
     def confirm_results(self) -> None:
@@ -294,9 +303,10 @@ class RegistrationFiles:
             os.utime(self._results_path)
 
     def load_results(self) -> dict[str, CheckResult]:
-        """Return the results that still count; none if the file is missing or corrupt."""
+        """Return the results that are still valid; none if the file is missing or corrupt."""
         try:
-            results = _verify_and_decode(self._results_path.read_bytes(), SavedResults)
+            data = self._results_path.read_bytes()
+            results = _verify_and_decode(data, SavedResults)
             since_confirmed = time() - self._results_path.stat().st_mtime
         except (OSError, ProtocolError) as error:
             text = "no saved check results were loaded: %(error)s"
@@ -345,13 +355,15 @@ def _replace_without_sync(path: Path, content: object) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     temporary = path.with_suffix(".new")
     temporary.touch(mode=0o600)
-    temporary.write_bytes(_add_checksum(_encode(content)))
+    data = _add_checksum(_encode(content))
+    temporary.write_bytes(data)
     temporary.replace(path)
 
 
 def _add_checksum(body: bytes) -> bytes:
     """Return the content of a file: the header, the checksum of `body`, and `body`."""
-    return MAGIC + blake2b(body, digest_size=DIGEST_BYTES).digest() + body
+    checksum = blake2b(body, digest_size=DIGEST_BYTES).digest()
+    return MAGIC + checksum + body
 
 
 def _verify_and_decode(data: bytes, kind: type[T]) -> T:

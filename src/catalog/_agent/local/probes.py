@@ -112,9 +112,11 @@ async def _drop_custom_headers(request: httpx.Request) -> None:
     target = request.url
     original = request.url.join(check.url)
     is_downgrade = target.scheme not in (original.scheme, "https")
-    if target.netloc != original.netloc or is_downgrade:
+    is_other_server = target.netloc != original.netloc
+    if is_other_server or is_downgrade:
         for name in dict(check.headers):
-            if name.lower() not in ("host", "content-length"):  # httpx has corrected these
+            is_managed_by_httpx = name.lower() in ("host", "content-length")
+            if not is_managed_by_httpx:
                 request.headers.pop(name, None)
 
 
@@ -140,13 +142,16 @@ async def http(check: HttpCheck, clients: Clients) -> Result:
             body = await _read_body_prefix(response)
     except (httpx.HTTPError, httpx.InvalidURL, ValueError) as error:
         return Status.CRITICAL, f"{target}: {_describe_error(error)}"
-    code = response.status_code
     text = body.decode(errors="replace")
-    output = f"{target}: {code} {response.reason_phrase}: {text}"
-    if code == HTTPStatus.TOO_MANY_REQUESTS:  # as in Consul: the service runs, but is overloaded
-        return Status.WARNING, output
-    status = Status.PASSING if response.is_success else Status.CRITICAL
-    return status, output
+    output = f"{target}: {response.status_code} {response.reason_phrase}: {text}"
+    return _status_of_response(response), output
+
+
+def _status_of_response(response: httpx.Response) -> Status:
+    """Return the status of an HTTP check that has received this response."""
+    if response.status_code == HTTPStatus.TOO_MANY_REQUESTS:
+        return Status.WARNING  # as in Consul: the service is running, but overloaded
+    return Status.PASSING if response.is_success else Status.CRITICAL
 
 
 async def _read_body_prefix(response: httpx.Response) -> bytes:
@@ -161,7 +166,7 @@ async def _read_body_prefix(response: httpx.Response) -> bytes:
 
 
 async def grpc(check: GrpcCheck, clients: Clients) -> Result:
-    """Make a request of gRPC's health protocol: SERVING passes, anything else is critical."""
+    """Call the standard gRPC health service: SERVING passes, anything else is critical."""
     address, _, service = check.address.partition("/")
     target = f"gRPC check {check.address}"
     try:
@@ -183,7 +188,13 @@ async def grpc(check: GrpcCheck, clients: Clients) -> Result:
             body = await _read_body_prefix(response)
     except (httpx.HTTPError, httpx.InvalidURL, ValueError) as error:
         return Status.CRITICAL, f"{target}: {_describe_error(error)}"
-    state = _decode_grpc_state(body) if response.status_code == HTTPStatus.OK else None
+    return _interpret_grpc_response(response, body, target)
+
+
+def _interpret_grpc_response(response: httpx.Response, body: bytes, target: str) -> Result:
+    """Return the result of a gRPC check. `target` names the check in the output."""
+    is_http_ok = response.status_code == HTTPStatus.OK
+    state = _decode_grpc_state(body) if is_http_ok else None
     if state is None:
         reason = (
             response.headers.get("grpc-message")
@@ -228,13 +239,13 @@ async def tcp(address: str) -> Result:
 
 
 def _describe_error(error: BaseException) -> str:
-    """Return an error's text, and the system's reason if a connection failed."""
+    """Return an error's message. If a `ConnectionError` caused it, add that error's errno text."""
     text = str(error) or type(error).__name__
     for _ in range(CAUSES_MAX):
         if isinstance(error, ConnectionError) and error.errno:
             return f"{text} ({describe_errno(error.errno)})"
-        cause = error.__cause__ or error.__context__ or error
-        error = first_error(cause)  # descend into an exception group, even one without a cause
+        cause = error.__cause__ or error.__context__
+        error = first_error(cause or error)  # an exception group may have members, but no cause
     return text
 
 
@@ -275,23 +286,39 @@ async def script(args: tuple[str, ...]) -> Result:
         )
     except (OSError, ValueError) as error:
         return Status.CRITICAL, f"cannot run {args[0]}: {error}"
+    has_exited = False
+    try:
+        async with _capture_output(process) as output:
+            exit_code = await process.wait()
+            has_exited = True
+    finally:
+        if not has_exited:  # the probe was cancelled, usually by its timeout
+            await _kill(process)
+    status = SCRIPT_STATUSES.get(exit_code, Status.CRITICAL)
+    return status, output.decode(errors="replace")
+
+
+async def _kill(process: trio.Process) -> None:
+    """Kill a process and its process group. Wait for it to exit, even if this task is cancelled."""
+    end_process_group(process.pid, force=True)
+    with trio.CancelScope(shield=True):
+        await process.wait()
+
+
+@asynccontextmanager
+async def _capture_output(process: trio.Process) -> AsyncIterator[bytearray]:
+    """Collect the beginning of a process's output in the yielded buffer, then close the pipe.
+
+    This does not wait for end-of-file, because background processes may keep the pipe open.
+    """
     stdout: Any = process.stdout
     output = bytearray()
-    code: int | None = None
-    try:
-        async with stdout:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(_read, stdout, output)
-                code = await process.wait()
-                nursery.cancel_scope.cancel()
-            _read_rest(stdout.fileno(), output)
-    finally:
-        if code is None:  # the probe was cancelled
-            end_process_group(process.pid, force=True)
-            with trio.CancelScope(shield=True):
-                await process.wait()
-    status = SCRIPT_STATUSES.get(code, Status.CRITICAL)
-    return status, output.decode(errors="replace")
+    async with stdout:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_read, stdout, output)
+            yield output
+            nursery.cancel_scope.cancel()
+        _read_rest(stdout.fileno(), output)
 
 
 async def _read(stream: trio.abc.ReceiveStream, output: bytearray) -> None:
@@ -302,7 +329,7 @@ async def _read(stream: trio.abc.ReceiveStream, output: bytearray) -> None:
 
 
 def _read_rest(descriptor: int, output: bytearray) -> None:
-    """Append what a program wrote just before it ended, without waiting for more."""
+    """Append what a program wrote just before it exited, without waiting for more."""
     with suppress(BlockingIOError):
         while len(output) < OUTPUT_CHARS_MAX:
             chunk = os.read(descriptor, OUTPUT_CHARS_MAX)

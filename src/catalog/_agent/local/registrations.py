@@ -116,7 +116,7 @@ class Registration:
 
     @property
     def owner(self) -> str:
-        """The owner of the claim that defines the service."""
+        """The owner of the newest claim, which defines the service; `PLAIN` if there is none."""
         return self.record.claims[-1].owner if self.record.claims else PLAIN
 
     @property
@@ -128,6 +128,11 @@ class Registration:
     def token(self) -> str:
         """The secret of the token with which the catalog is written."""
         return self.source.token
+
+    @property
+    def is_in_maintenance(self) -> bool:
+        """True if this service, or this node, was put in maintenance mode."""
+        return self.record.overrides.maintenance is not None
 
     def accept(self) -> None:
         """Note that the catalog has accepted the current definition."""
@@ -245,10 +250,11 @@ class LocalState:
         checks = []
         for registration in self.registrations.values():
             service = registration.service
+            runs = registration.runs.values()
+            checks += [LocalCheck(run.state, run.check, service) for run in runs]
             checks += [
-                LocalCheck(run.state, run.check, service) for run in registration.runs.values()
+                LocalCheck(mark, definition=None, service=service) for mark in registration.marks
             ]
-            checks += [LocalCheck(mark, None, service) for mark in registration.marks]
         return tuple(sorted(checks, key=lambda check: check.state.id))
 
     def sharing_address(self, service: Service) -> list[str]:
@@ -272,6 +278,7 @@ class LocalState:
         former = self.record(service.id)
         record = former.repeat(claim) if is_repetition else former.define(claim)
         registration = self.registrations.setdefault(service.id, Registration())
+        # The catalog may already have accepted the same definition from an earlier claim.
         was_accepted = any(
             other.service == service and registration.sources[other.owner].accepted
             for other in former.claims
@@ -349,11 +356,12 @@ class LocalState:
 
     def health_of(self, service_id: str) -> str:
         """Return "maintenance", or else the worst status of a service's and the node's checks."""
-        node_and_service = self.registrations[NODE], self._require_registration(service_id)
-        if any(entry.record.overrides.maintenance is not None for entry in node_and_service):
+        node = self.registrations[NODE]
+        service = self._require_registration(service_id)
+        if node.is_in_maintenance or service.is_in_maintenance:
             return "maintenance"
-        statuses = (state.status for entry in node_and_service for state in entry.states.values())
-        return worst(statuses).value
+        states = [*node.states.values(), *service.states.values()]
+        return worst(state.status for state in states).value
 
     def deregister_check(self, check_id: str) -> str:
         """Remove a check, or end the maintenance with this ID; return its registration's key.
@@ -376,7 +384,7 @@ class LocalState:
         return key
 
     def report(self, check_id: str, status: Status, output: str = "", *, now: float) -> bool:
-        """Record the result of a check; return whether the catalog must learn of it at once.
+        """Record the result of a check; return whether to write it to the catalog now.
 
         Raises:
             NotRegistered: there is no such check.
@@ -415,7 +423,7 @@ class LocalState:
             if run.expire(now=now):
                 self._status_changed(check_id)
                 expired.append(check_id)
-            elif key != NODE:  # so the deadline was that of `deregister_critical_after`
+            elif key != NODE:  # no TTL has expired, so `deregister_critical_after` has
                 self._store(key, self.record(key).abandon())
                 removed.append(key)
         still_registered = [check_id for check_id in expired if check_id in self._check_keys]
@@ -425,38 +433,48 @@ class LocalState:
 
     def saved(self) -> SavedRegistrations:
         """Return the registrations that the agent restores after a restart."""
-        saved = {
-            key: entry for key, entry in sorted(self.registrations.items()) if entry.source.save
-        }
+        registrations = sorted(self.registrations.items())
+        saved = {key: entry for key, entry in registrations if entry.source.save}
+        unsaved_ids = self.registrations.keys() - saved.keys()
         with_token = {key: entry for key, entry in saved.items() if entry.token}
+        separate_checks = [
+            SavedCheck(entry.runs[check_id].check, key)
+            for key, entry in saved.items()
+            for check_id in sorted(entry.separate)
+        ]
+        down_reasons = {
+            key: entry.record.down_reason
+            for key, entry in saved.items()
+            if entry.record.down_reason
+        }
+
+        # Maintenance and draining are saved even for services that are absent or not saved.
         records = self.records() | {NODE: self.record(NODE)}
+        maintenance_reasons = {
+            key: record.overrides.maintenance
+            for key, record in records.items()
+            if record.overrides.maintenance is not None
+        }
+        drained_ids = [key for key, record in records.items() if record.overrides.is_draining]
+
         return SavedRegistrations(
             node=self.node.name,
             services=tuple(entry.service for entry in saved.values() if entry.service),
-            checks=tuple(
-                SavedCheck(entry.runs[check_id].check, key)
-                for key, entry in saved.items()
-                for check_id in sorted(entry.separate)
-            ),
-            maintenance={
-                key: record.overrides.maintenance
-                for key, record in records.items()
-                if record.overrides.maintenance is not None
-            },
+            checks=tuple(separate_checks),
+            maintenance=maintenance_reasons,
             owners={key: entry.owner for key, entry in saved.items() if entry.owner != PLAIN},
-            others=tuple(sorted(self.registrations.keys() - saved.keys())),
+            others=tuple(sorted(unsaved_ids)),
             tokens={key: entry.token for key, entry in with_token.items()},
             accepted=tuple(key for key, entry in with_token.items() if entry.source.accepted),
-            drained=tuple(key for key, record in records.items() if record.overrides.is_draining),
-            vacated={
-                key: entry.record.down_reason
-                for key, entry in saved.items()
-                if entry.record.down_reason
-            },
+            drained=tuple(drained_ids),
+            vacated=down_reasons,
         )
 
     def saved_instances(self) -> dict[str, SavedInstance]:
-        """Return the records that `saved` cannot fully describe, for the file `claims`."""
+        """Return the content of the file `claims`: the records that `saved` cannot fully describe.
+
+        These belong to services that are absent, are tied to a process, or have revoked owners.
+        """
         instances = {key: SavedInstance(record) for key, record in self._absent.items()}
         for key, entry in self.registrations.items():
             record = entry.record
@@ -479,17 +497,9 @@ class LocalState:
         """
         self._saved_results = dict(results)
         for key, instance in saved.completed_by(instances).items():
-            service = instance.record.service
-            if service is None:
-                # Do not mark it as changed: the agent's own process may register it again soon.
-                self._remember_absent(key, instance.record)
-                continue
-            with _logged_errors(key):
-                self._require_free_ids(service)
-                self.registrations[key] = Registration(instance.record, dict(instance.sources))
-                self.update(key, instance.record, now=now)
+            self._restore_instance(key, instance, now=now)
         for saved_check in saved.checks:
-            with _logged_errors(saved_check.check.id):
+            with _log_restore_errors(saved_check.check.id):
                 self.register_check(saved_check.check, saved_check.service_id, now=now)
         if NODE in saved.maintenance:
             self.maintain(NODE, saved.maintenance[NODE])
@@ -519,6 +529,18 @@ class LocalState:
         key = self.key_of_check(check_id)
         return self.registrations[key].runs.get(check_id)
 
+    def _restore_instance(self, service_id: str, instance: SavedInstance, *, now: float) -> None:
+        """Register a saved service again. If it was absent, only remember its record."""
+        service = instance.record.service
+        if service is None:
+            # Do not mark it as changed: the agent's own process may register it again soon.
+            self._remember_absent(service_id, instance.record)
+            return
+        with _log_restore_errors(service_id):
+            self._require_free_ids(service)
+            self.registrations[service_id] = Registration(instance.record, dict(instance.sources))
+            self.update(service_id, instance.record, now=now)
+
     def _mark_changed(self, key: str) -> None:
         if not self._serverless:
             self.changed[key] = None
@@ -531,15 +553,20 @@ class LocalState:
             self._remove_registration(service_id)
             self._remember_absent(service_id, record)
         else:
-            registration = self.registrations[service_id]
-            if registration.service is not None and resets_tags(registration.record, record):
-                registration.retagged = True
-            registration.record = record
-            registration.service = record.service
-            sources = registration.sources
-            registration.sources = {claim.owner: sources[claim.owner] for claim in record.claims}
-            self._set_marks(service_id, registration)
+            self._update_registration(service_id, record)
         self._mark_changed(service_id)
+
+    def _update_registration(self, service_id: str, record: InstanceRecord) -> None:
+        """Give a registration its next record, and discard the sources of released claims."""
+        registration = self.registrations[service_id]
+        was_registered = registration.service is not None
+        if was_registered and resets_tags(registration.record, record):
+            registration.retagged = True
+        registration.record = record
+        registration.service = record.service
+        sources = registration.sources
+        registration.sources = {claim.owner: sources[claim.owner] for claim in record.claims}
+        self._set_marks(service_id, registration)
 
     def _remove_registration(self, service_id: str) -> None:
         registration = self.registrations.pop(service_id, None)
@@ -557,23 +584,12 @@ class LocalState:
             self._absent.put(service_id, record)
 
     def _set_marks(self, key: str, registration: Registration) -> None:
-        """Derive a registration's `marks` from its record."""
+        """Replace a registration's `marks` with those that its current record calls for."""
         for mark in registration.marks:
             del self._check_keys[mark.id]
-        record = registration.record
-        marks = []
-        reason = record.overrides.maintenance
-        if reason is not None and key == NODE:
-            marks.append(node_maintenance_check(reason))
-        elif reason is not None:
-            marks.append(service_maintenance_check(key, reason))
-        if record.down_reason:
-            check_id = SERVICE_DOWN + key
-            marks.append(
-                CheckState(check_id, Status.CRITICAL, record.down_reason, name="Service Process")
-            )
-        registration.marks = marks
-        self._check_keys.update((mark.id, key) for mark in marks)
+        registration.marks = _marks_of(key, registration.record)
+        for mark in registration.marks:
+            self._check_keys[mark.id] = key
 
     def _follow_definition(
         self, registration: Registration, record: InstanceRecord, *, now: float
@@ -587,7 +603,8 @@ class LocalState:
         is_same_provider = registration.record.generation == record.generation
         for check_id in list(registration.runs):
             is_kept = is_same_provider and check_id in checks
-            if not is_kept and check_id not in registration.separate:
+            is_separate = check_id in registration.separate
+            if not is_kept and not is_separate:
                 self._remove_run(registration, check_id)
         for check_id, check in checks.items():
             # While a newer claim defined the service, another service may have taken the ID.
@@ -607,9 +624,9 @@ class LocalState:
             run.redefine(check, service=service_name)
         else:
             run = CheckRun.begin(check_id, check, now=now, service=service_name)
-            saved = self._saved_results.pop(check_id, None)
-            if saved is not None and saved.kind == check.KIND:
-                run.resume(saved.status, saved.output, now=now)
+            saved_result = self._saved_results.pop(check_id, None)
+            if saved_result is not None and saved_result.kind == check.KIND:
+                run.resume(saved_result.status, saved_result.output, now=now)
             runs[check_id] = run
             self._check_keys[check_id] = key
         self._mark_redefined(check, check_id)
@@ -634,10 +651,13 @@ class LocalState:
         is_in_definition = check_id in registration.runs and check_id not in registration.separate
         if service is None or not is_in_definition:
             return
-        named_checks = service.named_checks().items()
-        rest = tuple(evolve(check, id=name) for name, check in named_checks if name != check_id)
+        other_checks = tuple(
+            evolve(check, id=other_id)
+            for other_id, check in service.named_checks().items()
+            if other_id != check_id
+        )
         newest_claim = registration.record.claims[-1]
-        amended = evolve_unchecked(newest_claim.service, checks=rest)
+        amended = evolve_unchecked(newest_claim.service, checks=other_checks)
         self._store(service.id, registration.record.amend(amended))
 
     def _status_changed(self, check_id: str) -> None:
@@ -685,13 +705,29 @@ class LocalState:
         return record
 
 
+def _marks_of(key: str, record: InstanceRecord) -> list[CheckState]:
+    """Return the critical checks that show that a registration is in maintenance, or is down."""
+    marks = []
+    maintenance_reason = record.overrides.maintenance
+    if maintenance_reason is not None:
+        if key == NODE:
+            marks.append(node_maintenance_check(maintenance_reason))
+        else:
+            marks.append(service_maintenance_check(key, maintenance_reason))
+    if record.down_reason:
+        check_id = SERVICE_DOWN + key
+        down = CheckState(check_id, Status.CRITICAL, record.down_reason, name="Service Process")
+        marks.append(down)
+    return marks
+
+
 def _not_registered(service_id: str) -> NotRegistered:
     text = f"no service {service_id!r} is registered with this agent: register it first"
     return NotRegistered(text)
 
 
 @contextmanager
-def _logged_errors(subject: str) -> Iterator[None]:
+def _log_restore_errors(subject: str) -> Iterator[None]:
     """Log and suppress the error if a saved service or check cannot be restored.
 
     An earlier release may have accepted a registration that this one refuses.
@@ -699,5 +735,5 @@ def _logged_errors(subject: str) -> Iterator[None]:
     try:
         yield
     except (NotRegistered, ValueError) as error:
-        text = "%(subject)r is not registered again: %(error)s"
+        text = "the saved registration of %(subject)r could not be restored: %(error)s"
         log_event(ERROR, "not_restored", text, subject=subject, error=str(error))

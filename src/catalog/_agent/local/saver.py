@@ -58,14 +58,16 @@ class Saver:
                 await trio.to_thread.run_sync(write)
             except OSError as error:
                 raise QuorumError(
-                    f"{files.path} cannot be written: {error}. The change is in effect until this "
-                    f"agent stops, and lost after its next start: correct the cause, and repeat "
-                    f"the request"
+                    f"{files.path} cannot be written: {error}. The change is in effect, but will "
+                    f"be lost when this agent restarts: fix the problem, and repeat the request"
                 ) from error
             self._saved_version = version
 
     async def run(self) -> None:
-        """Periodically save the check results and any unsaved registrations, until cancelled."""
+        """Periodically save the check results and any unsaved registrations, until cancelled.
+
+        Unchanged results are not rewritten. They are only confirmed, every `CONFIRM_SECONDS`.
+        """
         local = self._local
         files = self._files
         if files is None:
@@ -80,10 +82,12 @@ class Saver:
                 if local.has_new_results:
                     local.has_new_results = False
                     confirm_at = now + CONFIRM_SECONDS
-                    await trio.to_thread.run_sync(files.save_results, local.results(now=now))
+                    results = local.results(now=now)
+                    await trio.to_thread.run_sync(files.save_results, results)
                 elif now >= confirm_at and local.has_checks:
                     confirm_at = now + CONFIRM_SECONDS
                     await trio.to_thread.run_sync(files.confirm_results)
         finally:
             if not self._is_stopped:
-                files.save_results(local.results(now=trio.current_time()))
+                final_results = local.results(now=trio.current_time())
+                files.save_results(final_results)

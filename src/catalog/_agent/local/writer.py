@@ -43,7 +43,7 @@ class NodeWriter:
 
     def remember_token(self, key: str, token: str) -> None:
         """Remember the token of a call that was permitted to change a registration."""
-        if token and self._local.in_raft(key) is not None:
+        if token != AGENT and self._local.in_raft(key) is not None:
             self._latest_tokens[key] = token
 
     @contextmanager
@@ -63,7 +63,10 @@ class NodeWriter:
         return servers if token == AGENT else servers.with_token(token)
 
     async def read(self) -> Reply[NodeView | None]:
-        """Read this node with the agent's token. If that is unknown, try the services' tokens."""
+        """Read this node from the catalog with the agent's token.
+
+        If that token does not exist, try the tokens of the registrations.
+        """
         name = self._local.node.name
         try:
             return await self.servers().read(Services.node, name)
@@ -91,7 +94,8 @@ class NodeWriter:
             if key in self._pending_registrations:
                 raise
             index = await self._retry_with_other_tokens(key, denial)
-        if key not in self._local.registrations:
+        is_deregistered = key not in self._local.registrations
+        if is_deregistered:
             self._latest_tokens.pop(key, None)
         return index
 
@@ -132,10 +136,14 @@ class NodeWriter:
                 return await self._write_as(token, key)
         if self._is_critical_or_terminating(key):
             with suppress(Denied):
-                await self.servers().do(Services.deregister_service, self._local.node.name, key)
-                text = "service %(service)r is out of use and has no valid token, so it is removed"
-                log_event(INFO, "service_abandoned", text, service=key)
+                await self._remove_with_agent_token(key)
         raise denial
+
+    async def _remove_with_agent_token(self, key: str) -> None:
+        """Remove a service from the catalog. The agent's token needs access only to its node."""
+        await self.servers().do(Services.deregister_service, self._local.node.name, key)
+        text = "removed service %(service)r: it is critical or draining, and has no valid token"
+        log_event(INFO, "service_abandoned", text, service=key)
 
     def _fallback_tokens(self, key: str, denial: Exception) -> list[str]:
         """Return the tokens to try, in order, after a registration's own token was denied."""

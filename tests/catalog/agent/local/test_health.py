@@ -159,6 +159,6 @@ def test_a_new_reason_for_a_failure_is_logged_but_not_too_often():
     run = CheckRun.begin("c", TtlCheck(600), now=0.0)
     run.observe(Status.CRITICAL, "refused", now=0.0)
     run.mark_logged(now=0.0)
-    assert not run.has_new_reason(now=100.0)
+    assert not run.should_log_new_reason(now=100.0)
     run.observe(Status.CRITICAL, "503", now=1.0)
-    assert [False, True] == [run.has_new_reason(now=now) for now in (1.0, 100.0)]
+    assert [False, True] == [run.should_log_new_reason(now=now) for now in (1.0, 100.0)]
