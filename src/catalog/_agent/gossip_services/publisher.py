@@ -91,15 +91,16 @@ class RecordPublisher:
 
         """
         name = self._names.get(key)  # read it first, because the flush forgets a removed service
-        if name is not None:
-            self._check_capacity(key)
-        await self._flush()
-        if name is None:  # the node, or a service without a record
+        if name is None:  # the node, or a service that does not use gossip
+            await self._flush()
             return NO_INDEX if self._serverless else None
+        self._check_capacity(key)
+        await self._flush()
         has_switched_to_raft = self._local.in_raft(key) is not None and not self._serverless
         if has_switched_to_raft:
             return None
-        return self._view.indexes.get(("service", name.lower()), NO_INDEX)
+        topic = ("service", name.lower())
+        return self._view.indexes.get(topic, NO_INDEX)
 
     async def run(self) -> None:
         """Publish the restored services, and then each registration that is marked as dirty."""
@@ -125,9 +126,10 @@ class RecordPublisher:
         service = self._service(key)
         if service is not None:
             self._names[key] = service.name
+        is_gossip_service = key in self._names
         # The node's checks are published only while this agent has gossip services.
-        needs_record = bool(self._names) if key == NODE else key in self._names
-        if needs_record:
+        is_node_with_services = key == NODE and bool(self._names)
+        if is_gossip_service or is_node_with_services:
             self._dirty_keys[key] = None
             self._wakeup.set()
 
@@ -154,17 +156,15 @@ class RecordPublisher:
         service = self._service(key)
         if service is None:
             return 0
-        record = Published(_as_published(service, terminating=False)).encode()
+        compact_service = _as_published(service, terminating=False)
+        record = Published(compact_service).encode()
         size = OVERHEAD_BYTES + len(key) + len(record)
         for check_id, run in self._local.registrations[key].runs.items():
             size += OVERHEAD_BYTES + len(check_id) + len(run.state.name)
         return size
 
     async def _flush(self) -> None:
-        """Write the records that are out of date, and retry those that did not fit.
-
-        A record that does not fit is deleted from gossip until it does.
-        """
+        """Write the records that are out of date, and retry those that did not fit."""
         pending = self._dirty_keys | self._failed_keys
         if not pending:
             return
@@ -172,20 +172,28 @@ class RecordPublisher:
         self._dirty_keys = {}
         self._failed_keys = {}
         try:
-            # The checks of the node come first: without them an instance would look healthy.
+            # The node's checks come first: without them an instance would look healthy.
             for key in dict.fromkeys((NODE, *pending)):
-                self._update_size(key)
-                fits = await self._try_write(key)
-                if not fits:
-                    if key not in failed_before:
-                        _log_no_room(key)
-                    self._failed_keys[key] = None
-                    await self._put(key, None)  # the old record may say that it is healthy
+                await self._write_or_delete(key, has_failed_before=key in failed_before)
                 pending.pop(key, None)
         finally:
             if pending:  # the caller was cancelled
                 self._dirty_keys |= pending
                 self._wakeup.set()
+
+    async def _write_or_delete(self, key: str, *, has_failed_before: bool) -> None:
+        """Publish a registration's record. If it does not fit, delete it and retry it later.
+
+        The old record must not stay, because it may show the instance as healthy.
+        """
+        self._update_size(key)
+        fits = await self._try_write(key)
+        if fits:
+            return
+        if not has_failed_before:
+            _log_no_room(key)
+        self._failed_keys[key] = None
+        await self._put(key, value=None)
 
     def _update_size(self, key: str) -> None:
         """Count a service towards the limit, or forget it if it no longer uses gossip."""
@@ -202,7 +210,8 @@ class RecordPublisher:
         """
         for chars_max in (TEXT_CHARS_MAX, 0):
             with suppress(rumor.TooLarge):
-                await self._put(key, self._build_record(key, chars_max))
+                record = self._build_record(key, chars_max)
+                await self._put(key, record)
                 return True
         return False
 
@@ -233,19 +242,25 @@ class RecordPublisher:
 
         The output and the notes of each check are truncated to `chars_max` characters.
         """
-        registrations = self._local.registrations
         if key == NODE:
-            states = _truncated_states(registrations[NODE], chars_max)
-            return Published(None, states).encode() if states else None
+            return self._build_node_record(chars_max)
         service = self._service(key)
         if service is None:
             return None
-        is_denied = (service.name, registrations[key].token) in self._token_review.denied
-        if is_denied or not self._view.is_allowed(service.name):
+        registration = self._local.registrations[key]
+        is_token_denied = (service.name, registration.token) in self._token_review.denied
+        if is_token_denied or not self._view.is_allowed(service.name):
             return None
         compact_service = _as_published(service, terminating=service.terminating)
-        states = _truncated_states(registrations[key], chars_max)
+        states = _truncated_states(registration, chars_max)
         return Published(compact_service, states).encode()
+
+    def _build_node_record(self, chars_max: int) -> bytes | None:
+        """Return the record with the node's checks, or `None` if the node has no checks."""
+        states = _truncated_states(self._local.registrations[NODE], chars_max)
+        if not states:
+            return None
+        return Published(service=None, checks=states).encode()
 
 
 def _log_no_room(key: str) -> None:

@@ -29,13 +29,13 @@ class Published:
 
     def encode(self) -> bytes:
         """Return the record's bytes. Defaults are omitted, so that most records fit in a packet."""
-        plain = _serializer().plain(self)
+        fields = _serializer().plain(self)
         defaults = _serializer().plain(_DEFAULTS)
-        service = plain["service"]
+        service = fields["service"]
         if service is not None:
             service = _non_default_fields(service, defaults["service"])
         (check_defaults,) = defaults["checks"]
-        checks = [_non_default_fields(check, check_defaults) for check in plain["checks"]]
+        checks = [_non_default_fields(check, check_defaults) for check in fields["checks"]]
         return cbor2.dumps({"service": service, "checks": checks})
 
     @staticmethod
@@ -50,6 +50,7 @@ class Published:
 
 
 _DEFAULTS: Final = Published(Service("?"), (CheckState("?", Status.PASSING),))
+"""A record whose optional fields have their defaults. The required fields hold placeholders."""
 _REQUIRED_FIELDS: Final = {"id", "name", "status"}
 """The fields that have no fixed default."""
 

@@ -13,7 +13,7 @@ from catalog._registry.services.values import Instance, NodeCheck, NodeView, Vie
 
 
 def _lookup(view: GossipView, name: str, node_meta: Pairs, **_order: str) -> View:
-    """Return a service's gossip instances. `_order` takes `near`, which `union` applies."""
+    """Return a service's gossip instances. The order (`near`) is left to `union`."""
     instances = view.by_name.get(name.lower(), {})
     rows = (instances[key] for key in sorted(instances))
     matching = tuple(row for row in rows if has_meta(row.node, node_meta))
@@ -21,6 +21,7 @@ def _lookup(view: GossipView, name: str, node_meta: Pairs, **_order: str) -> Vie
 
 
 def _names(view: GossipView, node_meta: Pairs) -> Tags:
+    """Return the tags of each gossip service, counting only instances on matching nodes."""
     rows = (row for by_key in view.by_name.values() for row in by_key.values())
     services = (row.service for row in rows if has_meta(row.node, node_meta))
     return tags_of((service.name, service.tags) for service in services)
@@ -29,7 +30,7 @@ def _names(view: GossipView, node_meta: Pairs) -> Tags:
 def _nodes(
     view: GossipView, node_meta: Pairs, *, instances: bool, **_order: str
 ) -> tuple[NodeView, ...]:
-    """Return the nodes that gossip knows. `_order` takes `near`, which `union` applies."""
+    """Return the nodes that gossip knows. The order (`near`) is left to `union`."""
     nodes = (node for node in view.nodes() if has_meta(node.node, node_meta))
     if instances:
         return tuple(nodes)
@@ -39,7 +40,7 @@ def _nodes(
 def _checks(
     view: GossipView, node_meta: Pairs, status: Status | None, **_order: str
 ) -> tuple[NodeCheck, ...]:
-    """Return the checks with a status, or all. `_order` takes `near`, which `union` applies."""
+    """Return the checks with a status, or all of them. The order (`near`) is left to `union`."""
     nodes = _nodes(view, node_meta, instances=True)
     checks = (check for node in nodes for check in _checks_of(node))
     if status is None:
@@ -79,7 +80,7 @@ def union(raft: Any, gossip: Any, *, near: str = "") -> Any:
     if not gossip:
         return raft
     match raft:
-        case dict():
+        case dict():  # tags by service name
             return tags_of((*raft.items(), *gossip.items()))
         case View() | NodeView():
             instances = union(raft.instances, gossip.instances, near=near)
@@ -91,13 +92,12 @@ def union(raft: Any, gossip: Any, *, near: str = "") -> Any:
 
 
 def _union_of_rows(raft: tuple[Any, ...], gossip: tuple[Any, ...], near: str) -> tuple[Any, ...]:
-    """Merge two lists of instances, nodes or checks by their keys."""
-    rows = {_key(row): row for row in raft}
-    merged = {}
-    for row in gossip:
-        key = _key(row)
-        merged[key] = union(rows.get(key), row)
-    rows |= merged
+    """Merge two lists of instances, nodes or checks by their keys; see `union` for the order."""
+    raft_rows = {_key(row): row for row in raft}
+    rows = dict(raft_rows)
+    for gossip_row in gossip:
+        key = _key(gossip_row)
+        rows[key] = union(raft_rows.get(key), gossip_row)
     if not near:
         return tuple(rows[key] for key in sorted(rows))
     # Move the rows of `near` to the front. The sort is stable, so the rest keep their order.

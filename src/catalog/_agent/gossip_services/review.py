@@ -78,15 +78,21 @@ class TokenReview:
             if is_permitted:
                 pending.remove((service, token))
                 self.permit(service, token)
-            elif (service, token) not in self.denied:
-                text = (
-                    "an instance of %(service)r is not published, because its token lacks "
-                    "'service:write': grant that, or register it with another token"
-                )
-                log_event(WARNING, "instance_withheld", text, service=service)
-                self.denied.add((service, token))
-                self._on_change()
+            else:
+                self._deny(service, token)
         return pending
+
+    def _deny(self, service: str, token: str) -> None:
+        """Note that a token may not register a service, and log that once."""
+        if (service, token) in self.denied:
+            return
+        text = (
+            "an instance of %(service)r is not published, because its token lacks "
+            "'service:write': grant this permission, or register it with another token"
+        )
+        log_event(WARNING, "instance_withheld", text, service=service)
+        self.denied.add((service, token))
+        self._on_change()
 
     def in_use(self) -> set[TokenUse]:
         """Return the service name and the token of every claim that uses gossip replication.

@@ -44,6 +44,8 @@ CATCH_UP_SECONDS: Final = 0.25
 """How long after its first contact an agent waits for the other agents' records."""
 EMPTY_SERVICES_MAX: Final = 10_000
 """The maximum number of services without instances that are remembered as gossip services."""
+NO_NODE_CHECKS: Final = b""
+"""Stands for the record of a node that has no checks, and so publishes none."""
 
 SERVICES: Final = ("services", "")
 """The `GossipView` topic whose index increases when a definition changes, but not a check."""
@@ -57,6 +59,11 @@ class _Record(NamedTuple):
     data: bytes
     instance: Instance | None
     """`None` if the record is invalid, or is not allowed."""
+
+    def is_current(self, data: bytes, node: Node | None) -> bool:
+        """Return whether this record was decoded from this data, and for this node."""
+        has_same_node = self.instance is None or self.instance.node == node
+        return has_same_node and self.data == data
 
 
 class GossipView:
@@ -124,22 +131,18 @@ class GossipView:
         """
         agents = self._agents.known
         for name in self._agent_names(only):
-            records = sorted(self._by_node.get(name, {}).items())
-            instances = tuple(record.instance for _, record in records if record.instance)
+            instances = self._instances_on(name)
             if instances:
-                first = instances[0]
-                yield NodeView(
-                    first.node,
-                    ALIVE,
-                    create_index=0,
-                    modify_index=0,
-                    instances=instances,
-                    checks=first.node_checks,
-                )
+                yield _view_of_node_with(instances)
             elif self.serverless and agents[name].alive:
                 node = self._node(name)
                 if node is not None:
                     yield NodeView(node, ALIVE, create_index=0, modify_index=0)
+
+    def _instances_on(self, agent_name: str) -> tuple[Instance, ...]:
+        """Return an agent's valid instances, sorted by ID."""
+        records = sorted(self._by_node.get(agent_name, {}).items())
+        return tuple(record.instance for _key, record in records if record.instance)
 
     def _agent_names(self, only: str | None) -> list[str]:
         """Return the names of all agents, or just those that match `only`.
@@ -189,7 +192,8 @@ class GossipView:
         await trio.sleep(CATCH_UP_SECONDS)
         self._caught_up = True
         awaited_topics = [topic for topic in self._waiters if topic in self.indexes]
-        self.touch(dict.fromkeys(awaited_topics, 0))  # no fingerprint changes
+        zero_changes = dict.fromkeys(awaited_topics, 0)  # no value has changed
+        self.touch(zero_changes)
 
     def refresh_all(self, *, decode_all: bool = False) -> None:
         """Read the records of all agents again; see `refresh`."""
@@ -211,39 +215,46 @@ class GossipView:
             return
         self._agents.read()
         members = self._agents.known.values()
-        fingerprint = _fingerprint(
-            [(member.name, member.address, member.alive) for member in members]
-        )
+        summary = [(member.name, member.address, member.alive) for member in members]
+        fingerprint = _fingerprint(summary)
         self.touch({EVERYTHING: fingerprint - self._members_fingerprint})
         self._members_fingerprint = fingerprint
 
     def refresh(self, owner: str, *, decode_all: bool = False) -> None:
         """Read the records of one agent again. Unless `decode_all`, skip the unchanged ones."""
-        published = dict(self._gossip.records(PREFIX, owner=owner).get(owner, {}))
-        node_checks = published.pop(PREFIX, b"")
-        if node_checks != self._node_checks.get(owner, b""):
+        by_owner = self._gossip.records(PREFIX, owner=owner)
+        published = dict(by_owner.get(owner, {}))
+        node_checks = published.pop(PREFIX, NO_NODE_CHECKS)
+        if node_checks != self._node_checks.get(owner, NO_NODE_CHECKS):
             decode_all = True  # each instance contains the checks of its node
         records = self._by_node.setdefault(owner, {})
         node = self._node(owner) if published else None
         for key in {**records, **published}:
-            old_data, old = records.get(key, (None, None))
-            has_node_changed = old is not None and old.node != node
-            if key not in published:
-                del records[key]
-                self._replace_instance(old, None)
-            elif decode_all or has_node_changed or old_data != published[key]:
+            if key in published:
                 data = published[key]
-                new = None if node is None else self._decode(node, key, data, node_checks)
-                stored = self._replace_instance(old, new)
-                records[key] = _Record(data, stored)
+                is_current = key in records and records[key].is_current(data, node)
+                if decode_all or not is_current:
+                    instance = None if node is None else self._decode(node, key, data, node_checks)
+                    records[key] = self._replace_record(records.get(key), data, instance)
+            else:
+                removed = records.pop(key)
+                self._replace_instance(removed.instance, new=None)
         if records:
             self._node_checks[owner] = node_checks
         else:
             del self._by_node[owner]
             self._node_checks.pop(owner, None)
 
+    def _replace_record(
+        self, old: _Record | None, data: bytes, instance: Instance | None
+    ) -> _Record:
+        """Replace an old record's instance with the one decoded from `data`; return its record."""
+        old_instance = None if old is None else old.instance
+        stored_instance = self._replace_instance(old_instance, instance)
+        return _Record(data, stored_instance)
+
     def _node(self, name: str) -> Node | None:
-        """Return the node of a gossip member, or `None` if the member is unknown or no agent."""
+        """Return the node of a gossip member, or `None` if it is unknown or is not an agent."""
         self._agents.read()
         try:
             return node_of(self._agents.known[name])
@@ -253,7 +264,7 @@ class GossipView:
     def _decode(self, node: Node, key: str, data: bytes, node_record: bytes) -> Instance | None:
         """Return the instance in a record. Log an invalid or forbidden one, and return `None`.
 
-        `node_record` holds the checks of the instance's node, and is empty if it has none.
+        `node_record` holds the checks of the instance's node, or is `NO_NODE_CHECKS`.
         """
         try:
             node_checks = Published.decode(node_record).checks if node_record else ()
@@ -326,6 +337,19 @@ class GossipView:
                 scope.cancel()
 
 
+def _view_of_node_with(instances: tuple[Instance, ...]) -> NodeView:
+    """Return the view of the node that runs these instances. There must be at least one."""
+    first = instances[0]  # each instance contains its node and the node's checks
+    return NodeView(
+        first.node,
+        ALIVE,
+        create_index=0,
+        modify_index=0,
+        instances=instances,
+        checks=first.node_checks,
+    )
+
+
 def _name_of(instance: Instance) -> str:
     """Return the key of an instance's service in `GossipView.by_name`."""
     return instance.service.name.lower()
@@ -341,10 +365,11 @@ def _fingerprint_changes(old: Instance | None, new: Instance | None) -> Counter[
         if instance is None:
             continue
         service = evolve_unchecked(instance.service, create_index=0, modify_index=0)
-        whole = _fingerprint(instance.node, service, instance.checks, instance.node_checks)
-        changes["service", _name_of(instance)] += sign * whole
-        changes[EVERYTHING] += sign * whole
-        changes[SERVICES] += sign * _fingerprint(instance.node, service)
+        with_checks = _fingerprint(instance.node, service, instance.checks, instance.node_checks)
+        without_checks = _fingerprint(instance.node, service)
+        changes["service", _name_of(instance)] += sign * with_checks
+        changes[EVERYTHING] += sign * with_checks
+        changes[SERVICES] += sign * without_checks
     if changes[SERVICES] == 0:  # only checks have changed, which must not wake its readers
         del changes[SERVICES]
     return changes
