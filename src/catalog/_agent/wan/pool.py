@@ -56,7 +56,8 @@ async def open_pool(config: AgentConfig, network: Network, random: Random) -> As
         random=Random(random.getrandbits(64)),
     ) as gossip:
         forget_at = trio.current_time() + config.gossip_wan.tombstone_time
-        yield Pool(gossip, network, config.datacenter, _saved_members(snapshot), forget_at)
+        saved_members = _saved_members(snapshot)
+        yield Pool(gossip, network, config.datacenter, saved_members, forget_at)
 
 
 def _saved_members(snapshot: Path | None) -> dict[str, WanMember]:
@@ -138,7 +139,8 @@ class Pool:
 
         """
         members = self.view().members  # this also updates `_missing_members`
-        if name in members and name in self._missing_members:
+        is_only_in_snapshot = name in members and name in self._missing_members
+        if is_only_in_snapshot:
             del self._missing_members[name]
             return
         try:
@@ -168,7 +170,10 @@ class Pool:
             )
 
     async def _flood_join(self, agents: KnownAgents) -> None:
-        """Keep the WAN pool in step with the servers of this data centre, until cancelled."""
+        """Keep the WAN pool in step with the servers of this data centre, until cancelled.
+
+        Changes that have failed are retried after `FLOOD_JOIN_SECONDS` without a membership change.
+        """
         attempted = NO_CHANGES
         while True:
             changes = plan_pool_changes(agents.known.values(), self.view().members)
@@ -177,13 +182,14 @@ class Pool:
                 attempted = changes
                 await self._apply(changes)
                 continue
-            with trio.move_on_after(FLOOD_JOIN_SECONDS) as interval:
+            with trio.move_on_after(FLOOD_JOIN_SECONDS) as timeout:
                 await agents.wait_change()
-            if interval.cancelled_caught:  # it is time to repeat changes that have failed
+            is_retry_due = timeout.cancelled_caught
+            if is_retry_due:
                 attempted = NO_CHANGES
 
     async def _apply(self, changes: PoolChanges) -> None:
-        """Join and remove the planned servers. A failure is only logged."""
+        """Add the missing servers to the pool, and remove those that left. Only log a failure."""
         try:
             if changes.to_join:
                 await self.join(changes.to_join)

@@ -93,7 +93,8 @@ class WanView:
             return is_suspect, _or_infinity(member.distance)
 
         members = sorted(self._by_datacenter.get(datacenter, ()), key=rank)
-        if alive := [member for member in members if member.alive]:
+        alive = [member for member in members if member.alive]
+        if alive:
             return alive
         failed = [member for member in members if member.health is MemberHealth.FAILED]
         return failed[:1]
@@ -111,7 +112,8 @@ class WanView:
     def _datacenter(self, name: str) -> Datacenter:
         members = sorted(self._by_datacenter[name], key=lambda member: member.name)
         distance = 0.0 if name == self._local_datacenter else _median_distance(members)
-        return Datacenter(name, distance, tuple(member.to_server() for member in members))
+        servers = tuple(member.to_server() for member in members)
+        return Datacenter(name, distance, servers)
 
 
 def _median_distance(members: Iterable[WanMember]) -> float | None:

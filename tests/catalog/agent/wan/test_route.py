@@ -216,7 +216,7 @@ async def test_a_data_centre_without_a_wan_pool_says_so(autojump_clock):
     """It fails at once, and lists only itself as a data centre."""
     script = Script()
     way = neighbours(script, agent("s1", wan=""), agent("c1", role=Role.CLIENT, wan=""))
-    with pytest.raises(NoPath, match="data centre 'a' is alone: none of its servers has bind_wan"):
+    with pytest.raises(NoPath, match="'a' is not federated: none of its servers has bind_wan"):
         await way.ask(READ)
     (only,) = await way.datacenters(UNRESTRICTED)
 
