@@ -27,6 +27,11 @@ class Encoded(NamedTuple):
     instances: tuple[Instance, ...]
     parts: list[bytes]
 
+    @property
+    def size(self) -> int:
+        """The total length of the encodings, in bytes."""
+        return sum(map(len, self.parts))
+
 
 _EMPTY: Final = Encoded((), [])
 _cache: Final[dict[str, Encoded]] = {}
@@ -40,9 +45,14 @@ def encode_instances(
     cached = _cache.get(service, _EMPTY)
     if instances is cached.instances:
         return cached.parts
-    part_by_id = dict(zip(map(id, cached.instances), cached.parts, strict=True))
-    part_by_id.update(zip(map(id, earlier.instances), earlier.parts, strict=True))
-    parts = [part_by_id.get(id(instance)) or _encode(instance) for instance in instances]
+    known_parts = _parts_by_object_id(cached)
+    known_parts.update(_parts_by_object_id(earlier))
+    parts = []
+    for instance in instances:
+        part = known_parts.get(id(instance))
+        if part is None:
+            part = _encode(instance)
+        parts.append(part)
     _cache_put(service, Encoded(instances, parts))
     return parts
 
@@ -52,10 +62,22 @@ def decode_instances(service: str, parts: list[bytes]) -> tuple[Instance, ...]:
     cached = _cache.get(service, _EMPTY)
     if parts == cached.parts:
         return cached.instances
-    instance_by_part = dict(zip(cached.parts, cached.instances, strict=True))
-    instances = tuple([instance_by_part.get(part) or _decode(part) for part in parts])
+    known_instances = dict(zip(cached.parts, cached.instances, strict=True))
+    decoded = []
+    for part in parts:
+        instance = known_instances.get(part)
+        if instance is None:
+            instance = _decode(part)
+        decoded.append(instance)
+    instances = tuple(decoded)
     _cache_put(service, Encoded(instances, parts))
     return instances
+
+
+def _parts_by_object_id(encoded: Encoded) -> dict[int, bytes]:
+    """Map the `id()` of each instance object to its encoding."""
+    object_ids = map(id, encoded.instances)
+    return dict(zip(object_ids, encoded.parts, strict=True))
 
 
 def _encode(instance: Instance) -> bytes:
@@ -68,10 +90,14 @@ def _decode(part: bytes) -> Instance:
 
 
 def _cache_put(service: str, encoded: Encoded) -> None:
-    """Add an entry. A full cache is cleared, which is thread-safe, unlike evicting the oldest."""
+    """Add an entry, and clear the cache if it then exceeds a limit.
+
+    Clearing is thread-safe without a lock, unlike evicting the oldest entry.
+    """
     _cache[service] = encoded
-    size = sum(sum(map(len, entry.parts)) for entry in _cache.copy().values())
-    if len(_cache) > SERVICES_MAX or size > BYTES_MAX:
+    snapshot = _cache.copy()  # another thread may change the cache during the iteration
+    total_bytes = sum(entry.size for entry in snapshot.values())
+    if len(_cache) > SERVICES_MAX or total_bytes > BYTES_MAX:
         _cache.clear()
 
 

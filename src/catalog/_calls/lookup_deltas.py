@@ -71,7 +71,7 @@ class SentLookups:
     def encode(
         self, call: AgentCall, reply: Reply[View], deltas: dict[Hashable, _Delta] | None = None
     ) -> bytes | None:
-        """Return the body of a lookup's frame, or `None` if the call is no lookup.
+        """Return the body of a lookup's frame, or `None` if the call is not a lookup.
 
         This frame must be the next one on the connection, because it changes the slots. `deltas`
         caches the deltas to `reply` by the result that they start from. Connections that send the
@@ -84,17 +84,11 @@ class SentLookups:
         if not _is_lookup(call.offer.method):
             return None
         view = reply.value
-        selection = bool(call.arguments.get("healthy")), call.arguments.get("tag")
-        key = call.token, call.datacenter, view.name, selection
+        key = _slot_key(call, view)
         old = self._slots.get(key)
         if old is None:
             old = _Slot(next(self._numbers))
-        if deltas is None:
-            deltas = {}
-        base_id = id(old.parts)
-        if base_id not in deltas:
-            deltas[base_id] = _delta_between(old, reply)
-        delta = deltas[base_id]
+        delta = _cached_delta(old, reply, deltas)
         new = _Slot(old.number, view.instances, delta.parts)
         evicted = self._slots_to_evict(key, new)
         evicted_numbers = [self._slots[evicted_key].number for evicted_key in evicted]
@@ -128,6 +122,23 @@ class SentLookups:
         self._size += new.size
 
 
+def _slot_key(call: AgentCall, view: View) -> Hashable:
+    """Return a key that is equal for all lookups that select the same instances."""
+    only_healthy = bool(call.arguments.get("healthy"))
+    tag = call.arguments.get("tag")
+    return call.token, call.datacenter, view.name, only_healthy, tag
+
+
+def _cached_delta(old: _Slot, reply: Reply[View], deltas: dict[Hashable, _Delta] | None) -> _Delta:
+    """Like `_delta_between`, but cache the result in `deltas`, if that is given."""
+    if deltas is None:
+        return _delta_between(old, reply)
+    base_id = id(old.parts)
+    if base_id not in deltas:
+        deltas[base_id] = _delta_between(old, reply)
+    return deltas[base_id]
+
+
 def _delta_between(old: _Slot, reply: Reply[View]) -> _Delta:
     """Return the delta that turns the instances in a slot into those of a reply."""
     view = reply.value
@@ -135,11 +146,14 @@ def _delta_between(old: _Slot, reply: Reply[View]) -> _Delta:
         parts = old.parts
         spans = [(0, len(old.parts))]  # one span that keeps all the old instances
     else:
-        parts = encode_instances(view.name, view.instances, Encoded(old.instances, old.parts))
+        earlier = Encoded(old.instances, old.parts)
+        parts = encode_instances(view.name, view.instances, earlier)
         _check_whole_size(view.name, parts)
         spans = spans_between(old.parts, parts)
-    envelope = _serializer().plain(_with_instances(reply, ()))
-    return _Delta(old.parts, parts, envelope, spans, new_items(spans, parts))
+    without_instances = _with_instances(reply, ())
+    envelope = _serializer().plain(without_instances)
+    new_parts = new_items(spans, parts)
+    return _Delta(old.parts, parts, envelope, spans, new_parts)
 
 
 def _check_whole_size(name: str, parts: list[bytes]) -> None:
@@ -150,7 +164,7 @@ def _check_whole_size(name: str, parts: list[bytes]) -> None:
     size = REPLY_BYTES + sum(map(len, parts)) + PART_HEADER_BYTES * len(parts)
     if size > codec.RESULT_BYTES_MAX:
         raise ProtocolError(
-            f"the instances of {name!r} have {size} bytes; the limit is {codec.RESULT_BYTES_MAX}: "
+            f"the instances of {name!r} take {size} bytes; the limit is {codec.RESULT_BYTES_MAX}: "
             f"split the service, or shorten its metadata"
         )
 
@@ -170,19 +184,26 @@ class ReceivedLookups:
 
         """
         try:
-            envelope, slot, spans, parts, evicted = load_message(body)
+            envelope, slot, spans, new_parts, evicted_slots = load_message(body)
             reply: Reply[Any] = _serializer().typed(envelope)
-            instances = self._slots.get(slot, ())
-            is_unchanged = spans == [[0, len(instances)]]
-            if not is_unchanged:
-                new = decode_instances(reply.value.name, parts) if parts else ()
-                instances = apply_spans(spans, instances, new)
-                self._slots[slot] = instances
-            for evicted_slot in evicted:
+            instances = self._update_slot(slot, reply.value, spans, new_parts)
+            for evicted_slot in evicted_slots:
                 self._slots.pop(evicted_slot, None)
         except Exception as error:
             raise ProtocolError(f"the result of a lookup is not valid: {error!r:.300}") from error
         return _with_instances(reply, instances)
+
+    def _update_slot(
+        self, slot: int, view: View, spans: Any, new_parts: list[bytes]
+    ) -> tuple[Instance, ...]:
+        """Apply a delta of the service in `view` to a slot, and return the slot's instances."""
+        old_instances = self._slots.get(slot, ())
+        keep_all = [0, len(old_instances)]  # a span, as CBOR decodes it
+        if spans == [keep_all]:
+            return old_instances
+        added = decode_instances(view.name, new_parts) if new_parts else ()
+        self._slots[slot] = apply_spans(spans, old_instances, added)
+        return self._slots[slot]
 
 
 def _with_instances(reply: Reply[View], instances: tuple[Instance, ...]) -> Reply[View]:
@@ -193,7 +214,8 @@ def _with_instances(reply: Reply[View], instances: tuple[Instance, ...]) -> Repl
 @cache
 def _is_lookup(method: Callable[..., Any]) -> bool:
     """Return whether an offered method returns the instances of a service."""
-    return bool(get_type_hints(method).get("return") == Reply[View])
+    return_type = get_type_hints(method).get("return")
+    return bool(return_type == Reply[View])
 
 
 @cache

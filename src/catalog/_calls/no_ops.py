@@ -35,7 +35,7 @@ async def _latest_index(read: Read, *_args: object, **_kwargs: object) -> int:
 
 
 async def _no_session(_read: Read, session: str) -> None:  # noqa: ARG001 - as in `Sessions.renew`
-    """Return the result of renewing a session that does not exist."""
+    """Return `None`, which is the result of renewing a session that does not exist."""
     return
 
 
@@ -53,10 +53,21 @@ async def _outcome(read: Read, steps: tuple[Step, ...], *, values: bool = True) 
         outcome = Outcome(await _latest_index(read), ())
     if outcome.ok and not values:
         return evolve(outcome, parts=())
-    # The skipped steps get an empty outcome, so that each step has one at its own position.
-    results = iter(outcome.parts)
-    parts = (StepOutcome() if isinstance(step, DestroySession) else next(results) for step in steps)
-    return evolve(outcome, parts=tuple(parts))
+    return evolve(outcome, parts=_align_with_steps(outcome.parts, steps))
+
+
+def _align_with_steps(
+    read_outcomes: tuple[StepOutcome, ...], steps: tuple[Step, ...]
+) -> tuple[StepOutcome, ...]:
+    """Return one outcome per step. A `DestroySession` was not run, so it gets an empty one."""
+    remaining = iter(read_outcomes)
+    aligned = []
+    for step in steps:
+        if isinstance(step, DestroySession):
+            aligned.append(StepOutcome())
+        else:
+            aligned.append(next(remaining))
+    return tuple(aligned)
 
 
 def _as_read(step: Step) -> Step:

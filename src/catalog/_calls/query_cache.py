@@ -95,16 +95,20 @@ class CacheEntry:
         try:
             with self.scope:
                 async for reply in self.source:
-                    if self.reply is not None and reply.index < self.reply.index:
-                        self.index_resets += 1
-                    self.reply = reply
-                    self.connected = True
-                    self._replied_at = trio.current_time()
-                    self.current_at = self._replied_at
-                    current_turns().wake_in_batches(self._waiters)
-        except Exception as error:  # noqa: BLE001 - its readers get it
+                    self._store(reply)
+        except Exception as error:  # noqa: BLE001 - `until` raises it in each reader
             self._error = error
             current_turns().wake_in_batches(self._waiters)
+
+    def _store(self, reply: Reply[Any]) -> None:
+        """Store a reply that has just arrived, and wake the readers."""
+        if self.reply is not None and reply.index < self.reply.index:
+            self.index_resets += 1
+        self.reply = reply
+        self.connected = True
+        self._replied_at = trio.current_time()
+        self.current_at = self._replied_at
+        current_turns().wake_in_batches(self._waiters)
 
     def check_contact(self) -> None:
         """Update `connected` and `current_at`. Wake the readers if contact was lost or regained."""
@@ -162,7 +166,7 @@ class QueryCache:
                 self._mark_idle(key, entry)
 
     def _mark_idle(self, key: Hashable, entry: CacheEntry) -> None:
-        """Note that an entry has no readers. If too many have none, evict the oldest of them."""
+        """Record that an entry has no readers. Evict the oldest idle entry if too many are idle."""
         evicted = self._idle_entries[entry.linger].put(key, entry)
         if evicted is not None:
             oldest_key, _ = evicted
@@ -173,12 +177,13 @@ class QueryCache:
         entry = CacheEntry(source)
         self._entries[key] = entry
 
-        async def follow() -> None:
+        async def follow_then_evict() -> None:
             await entry.follow()
-            if self._entries.get(key) is entry:
+            is_still_cached = self._entries.get(key) is entry
+            if is_still_cached:
                 self._evict(key)
 
-        self._start(follow)
+        self._start(follow_then_evict)
         if not self._is_monitor_running:
             self._is_monitor_running = True
             self._start(self._monitor)
@@ -192,16 +197,11 @@ class QueryCache:
     async def _monitor(self) -> None:
         """Detect outages and evict expired entries, for as long as there are entries."""
         while self._entries:
-            waiting = [entry for entry in self._entries.values() if not entry.connected]
+            disconnected = [entry for entry in self._entries.values() if not entry.connected]
             await trio.sleep(CONTACT_SECONDS)
             for entry in self._entries.values():
                 entry.check_contact()
-            # Watches start one after another. If one has just connected to a data centre, the
-            # others for that data centre are only queued, so their wait is not an outage.
-            reached = {entry.source.datacenter for entry in waiting if entry.connected}
-            for entry in waiting:
-                if entry.source.datacenter in reached:
-                    entry.lost_at = trio.current_time()
+            _postpone_outages(disconnected)
             self._evict_expired()
         self._is_monitor_running = False
 
@@ -212,3 +212,15 @@ class QueryCache:
             is_fallback = entry.reply is not None and not entry.connected
             if has_expired and not is_fallback:
                 self._evict(key)
+
+
+def _postpone_outages(previously_disconnected: list[CacheEntry]) -> None:
+    """Restart the outage timer of the entries whose data centre has just proved reachable.
+
+    Watches start one after another. If one has just connected to a data centre, the other watches
+    for that data centre are only queued, so their wait is not an outage.
+    """
+    reachable = {entry.source.datacenter for entry in previously_disconnected if entry.connected}
+    for entry in previously_disconnected:
+        if entry.source.datacenter in reachable:
+            entry.lost_at = trio.current_time()

@@ -102,9 +102,10 @@ class Route:
         return NoServers(reason_of(error))
 
     async def _fail_fast(self) -> None:
-        """Raise an error if waiting for the servers cannot help."""
+        """Let a subclass raise an error if waiting for the servers cannot help."""
 
     async def _stay_connected(self, task_status: trio.TaskStatus[quorum.Client[Any]]) -> None:
+        """Open the client, pass it to `task_status`, and keep it open until cancelled."""
         async with self._connect() as client:
             task_status.started(client)
             await trio.sleep_forever()
@@ -135,7 +136,10 @@ class _RemoteRoute(Route):
 
 
 class RemoteRoutes:
-    """The routes to other data centres. Both functions get the name of one; see `Route`."""
+    """The routes to other data centres.
+
+    The arguments are the same as for `Route`, but both functions take the data centre's name.
+    """
 
     def __init__(
         self,
@@ -160,7 +164,10 @@ class RemoteRoutes:
         return self._routes[datacenter]
 
     def _limit_unused_routes(self) -> None:
-        """At the limit, drop the oldest route that never connected. Callers may name any number."""
+        """Drop the oldest route that has never connected, if there are `UNUSED_ROUTES_MAX` of them.
+
+        This bounds the memory, because callers may ask for any number of unknown data centres.
+        """
         unused = [name for name, route in self._routes.items() if route.client is None]
         if len(unused) >= UNUSED_ROUTES_MAX:
             del self._routes[unused[0]]

@@ -10,7 +10,7 @@ Consul's read options, and says what is wrong if no server answers.
 from __future__ import annotations
 
 import enum
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, suppress
 from copy import copy as copy_of
 from copy import deepcopy
@@ -174,13 +174,13 @@ class Servers:
         (`Following`) gets the shared reply itself.
         """
         fetch = partial(self._query_once, options, query, args, kwargs)
-        if options.after is not None:
+        if options.after is not None:  # a blocking query
             with self.following(REPEAT_SECONDS, query, *args, **kwargs) as entry:
                 if isinstance(options, Following):
-                    return await _follow(entry, fetch, options.after, options)
+                    return await _next_for_subscriber(entry, fetch, options.after, options)
                 reply = await self._blocking_query(entry, fetch, options.after, options)
                 return deepcopy(reply)
-        if options.max_age is not None:
+        if options.max_age is not None:  # a cached read
             with self.following(CACHE_SECONDS, query, *args, **kwargs) as entry:
                 reply = await _cached_reply(entry, fetch, options.max_age)
                 return deepcopy(reply)
@@ -192,7 +192,7 @@ class Servers:
         handle: Any = await route.handle()
         try:
             if isinstance(handle, quorum.Client):
-                client = handle.with_token(self.token or "")
+                client = handle.with_token(self.token or "")  # anonymous if there is no token
                 return int(await client.backup(path))
             # The local server's `backup` takes no token, so check the permission first.
             await self.read(BaseRegistry.check_operator)
@@ -235,13 +235,12 @@ class Servers:
         if `after` is an index of an earlier cluster.
         """
         deadline = trio.current_time() + options.wait
-        fetch = partial(_fetch_despite_overload, fetch, deadline)
-        if entry.current_reply(after) is None:
-            first = await fetch()
-            if first.index > after:
-                return first
-            if first.index < after and await self._is_unknown_index(after):
-                return first  # the caller would wait for an index that never comes
+        fetch_with_retries = partial(_fetch_despite_overload, fetch, deadline)
+        is_entry_at_index = entry.current_reply(after) is not None
+        if not is_entry_at_index:
+            reply = await fetch_with_retries()
+            if await self._is_wait_needless(reply.index, after):
+                return reply
         with trio.move_on_at(deadline):
             await _wait_for_index_above(entry, after)
             if entry.reply is not None and entry.reply.index > after:
@@ -250,7 +249,13 @@ class Servers:
         unchanged = entry.current_reply(after)
         if accepts_any_age and unchanged is not None:
             return evolve_unchecked(unchanged, age=entry.age)  # so idle subscribers cost no reads
-        return await fetch()
+        return await fetch_with_retries()
+
+    async def _is_wait_needless(self, current_index: int, after: int) -> bool:
+        """Return whether an index above `after` has already been reached, or will never come."""
+        if current_index > after:
+            return True
+        return current_index < after and await self._is_unknown_index(after)
 
     async def _is_unknown_index(self, index: int) -> bool:
         """Return whether an index comes from an earlier cluster, whose data is lost.
@@ -274,15 +279,17 @@ class Servers:
         is_command = kind is _CallKind.COMMAND
         is_stale = kind is _CallKind.STALE_READ
         if is_stale:
-            await trio.lowlevel.checkpoint()  # a replica answers without one
+            await trio.lowlevel.checkpoint()  # a local replica answers without yielding
         may_retry_timeout = kind is _CallKind.READ
         while True:
             handle = await route.handle(stale=is_stale)
             part = self.part_with(method, handle, route)
             try:
-                return await getattr(part, kind)(method, *args, **kwargs)
+                make_call = getattr(part, kind)
+                return await make_call(method, *args, **kwargs)
             except Refused as error:
-                if type(error) is Refused:  # from a query in this process
+                is_from_local_query = type(error) is Refused
+                if is_from_local_query:
                     raise CallRefused(error.detail, error.code) from error
                 raise
             except quorum.ClusterRecovered as error:  # the next attempt reaches the new cluster
@@ -315,13 +322,20 @@ class Servers:
         return result
 
     async def wait_copied(self, accessor: str) -> None:
-        """Wait, for a limited time, until this secondary data centre has a copy of a token."""
-        with trio.move_on_after(COPY_SECONDS), suppress(QuorumError):  # the token exists anyway
-            while True:
-                with suppress(TokenNotFound):
-                    await self.read(Tokens.resolve, accessor)
-                    return
+        """Wait up to `COPY_SECONDS` until this secondary data centre has a copy of a token.
+
+        Timeouts and errors are ignored, because the primary has already stored the token.
+        """
+        with trio.move_on_after(COPY_SECONDS), suppress(QuorumError):
+            while not await self._has_token(accessor):  # noqa: ASYNC110 - it polls a server
                 await trio.sleep(COPY_POLL_SECONDS)
+
+    async def _has_token(self, accessor: str) -> bool:
+        try:
+            await self.read(Tokens.resolve, accessor)
+        except TokenNotFound:
+            return False
+        return True
 
     def part_with(self, method: Callable[..., Any], whole: Handle, route: Route) -> Any:
         """Return a handle with this token for the part of the registry that defines `method`.
@@ -346,8 +360,8 @@ class Servers:
         may_run_any_function = self.token is None  # a server's own authority, on its replica
         if not may_run_any_function and not _has_method(self.registry_type, name):
             raise ProtocolError(
-                f"{self.registry_type.__name__} has no public method {name}, nor a part with it: "
-                f"give `connect` or `open_catalog` the class that has it"
+                f"{self.registry_type.__name__} has no public method {name}, and none of its parts "
+                f"does: pass the class that defines the method to `connect` or `open_catalog`"
             )
         return root
 
@@ -401,27 +415,36 @@ class Results(AsyncIterator[T], Generic[T]):
                 _raise_if_unknown_method(error)
                 raise
             else:
-                seen = quorum.lowlevel.SeenResult(result)
-                is_repeated = self._may_repeat and seen == self._last
-                self._last = seen
-                self._may_repeat = False
-                if not is_repeated:
+                is_new = self._record(result)
+                if is_new:
                     return result
+
+    def _record(self, result: T) -> bool:
+        """Remember a result. Return false if a restarted watch has only repeated the last one."""
+        seen = quorum.lowlevel.SeenResult(result)
+        is_repeated = self._may_repeat and seen == self._last
+        self._last = seen
+        self._may_repeat = False
+        return not is_repeated
 
     async def _next(self, route: Route) -> T:
         """Return the watch's next result. Start a new watch if the route's handle has changed."""
         handle = await route.handle()
         if self._watch is None or handle is not self._handle:
-            self._watch = None
-            is_replica = handle is not route.client
-            if is_replica:  # let it catch up, so that no result is older than an earlier one
-                await handle.read(nothing)
-            part = self._servers.part_with(self._query, handle, route)
-            self._watch = part.watch(self._query, *self._args, **self._kwargs)
-            self._handle = handle
-            self._may_repeat = True
+            await self._restart_watch(handle, route)
         result: T = await anext(self._watch)
         return result
+
+    async def _restart_watch(self, handle: Handle, route: Route) -> None:
+        """Replace the watch, if there is one, with a new watch on `handle`."""
+        self._watch = None  # `connected` is false until the new watch exists
+        is_replica = handle is not route.client
+        if is_replica:  # let it catch up, so that no result is older than an earlier one
+            await handle.read(nothing)
+        part = self._servers.part_with(self._query, handle, route)
+        self._watch = part.watch(self._query, *self._args, **self._kwargs)
+        self._handle = handle
+        self._may_repeat = True
 
 
 def nothing(_registry: object) -> None:
@@ -429,14 +452,14 @@ def nothing(_registry: object) -> None:
 
 
 def has_caught_up(age: float) -> bool:
-    """Return whether the server that gave a stale read this age has caught up since its start.
+    """Return whether a server has caught up since it started, given the age of its stale read.
 
     Until then the server cannot know how old its state is, and reports an infinite age.
     """
     return age < inf
 
 
-async def _follow(
+async def _next_for_subscriber(
     entry: CacheEntry, fetch: Callable[[], Awaitable[Reply[T]]], after: int, options: Following
 ) -> Reply[T]:
     """Return the next reply for a subscriber whose last one had the index `after`.
@@ -445,25 +468,36 @@ async def _follow(
     neither answers in time; see `Following`.
     """
 
-    def is_watching() -> bool:
+    def is_entry_ready() -> bool:
         return entry.connected and entry.reply is not None and entry.reply.index >= after
 
     with trio.move_on_after(FOLLOW_SECONDS):
-        await entry.until(is_watching)
+        await entry.until(is_entry_ready)
     if not entry.connected:  # a read now would only add load, and delay the watch further
         raise Unavailable("the watch is waiting for a server")
-    if not is_watching():
-        with trio.move_on_after(FOLLOW_SECONDS):
-            return await fetch()
-        raise Unavailable(f"no server has answered within {FOLLOW_SECONDS:.1f} s")
-    first = entry.reply
-    assert first is not None, "`is_watching` implies a reply"
-    is_up_to_date = first.index == after and options.is_known(first)
-    if is_up_to_date:
+    if is_entry_ready():
+        return await _wait_for_unseen_reply(entry, after, options)
+    with trio.move_on_after(FOLLOW_SECONDS):
+        return await fetch()
+    raise Unavailable(f"no server has answered within {FOLLOW_SECONDS:.1f} s")
+
+
+async def _wait_for_unseen_reply(entry: CacheEntry, after: int, options: Following) -> Reply[Any]:
+    """Return the entry's reply, once it differs from the subscriber's reply at index `after`.
+
+    The wait also ends after `options.wait` seconds, or when the entry loses contact. In the latter
+    case the reply reports its age.
+    """
+    initial = entry.reply
+    assert initial is not None, "the caller has waited for a reply"
+    is_already_seen = initial.index == after and options.is_known(initial)
+    if is_already_seen:
         with trio.move_on_after(options.wait):
-            await entry.until(lambda: entry.reply is not first or not entry.connected)
-    reply = entry.reply or first
-    return reply if entry.connected else evolve_unchecked(reply, age=entry.age)
+            await entry.until(lambda: entry.reply is not initial or not entry.connected)
+    latest = entry.reply or initial
+    if entry.connected:
+        return latest
+    return evolve_unchecked(latest, age=entry.age)
 
 
 async def _fetch_despite_overload(fetch: Callable[[], Awaitable[T]], deadline: float) -> T:
@@ -476,7 +510,10 @@ async def _fetch_despite_overload(fetch: Callable[[], Awaitable[T]], deadline: f
 
 
 async def _wait_for_index_above(entry: CacheEntry, after: int) -> None:
-    """Wait for a higher index. Return early in an outage, or if the indexes have gone back."""
+    """Wait until the entry's index exceeds `after`.
+
+    Return early if the index decreases, or if the entry finds no server within `FAILOVER_SECONDS`.
+    """
     index_resets = entry.index_resets
 
     def has_changed() -> bool:
@@ -487,10 +524,12 @@ async def _wait_for_index_above(entry: CacheEntry, after: int) -> None:
         if entry.connected:
             await entry.until(lambda: has_changed() or not entry.connected)
             continue
-        give_up_at = max(trio.current_time() + OUTAGE_SECONDS, entry.lost_at + FAILOVER_SECONDS)
+        failover_deadline = entry.lost_at + FAILOVER_SECONDS
+        give_up_at = max(failover_deadline, trio.current_time() + OUTAGE_SECONDS)
         with trio.move_on_at(give_up_at) as timeout:
             await entry.until(lambda: has_changed() or entry.connected)
-        is_postponed = entry.lost_at + FAILOVER_SECONDS > give_up_at  # see `QueryCache._monitor`
+        # The cache advances `lost_at` while the entry's watch is only queued behind others.
+        is_postponed = entry.lost_at + FAILOVER_SECONDS > give_up_at
         if timeout.cancelled_caught and not is_postponed:
             return
 
@@ -507,7 +546,7 @@ async def _cached_reply(
         try:
             reply = await fetch()
         except Unavailable:
-            if entry.reply is None:
+            if entry.reply is None:  # there is nothing to fall back on
                 raise
         else:
             with trio.move_on_after(CACHE_FILL_SECONDS):
@@ -563,7 +602,7 @@ def _raise_if_unknown_method(error: Exception) -> None:
 
 
 def _translate_denial(error: Exception) -> Exception:
-    """Return the registry's own error for a denial, in the class that its error code calls for."""
+    """Convert a denial to `AccessDisabled`, `TokenNotFound` or `Denied`, by its error code."""
     code, argument = code_and_argument(error)
     if code == ErrorCode.ACCESS_DISABLED:
         return AccessDisabled(DISABLED)
@@ -573,21 +612,26 @@ def _translate_denial(error: Exception) -> Exception:
 
 
 def _has_method(registry_type: type, qualified_name: str) -> bool:
-    """Return whether the registry has an attribute named like the last part of `Class.method`."""
+    """Return whether the registry class has a method, given a name such as `Class.method`."""
     _, _, name = qualified_name.rpartition(".")
     return hasattr(registry_type, name)
 
 
 @cache
 def _parts_of(registry_type: type) -> dict[object, Callable[[Any], Any]]:
-    """Return, for each method of a part of a registry, a function that selects that part."""
+    """Map each method of a registry's parts to a function that gets its part from the registry."""
     selectors: dict[object, Callable[[Any], Any]] = {}
     for field_name, part_type in get_type_hints(registry_type).items():
         is_plain_class = isinstance(part_type, type) and get_origin(part_type) is None
-        if not is_plain_class:
-            continue  # a union or a generic alias cannot be a part
-        for base in part_type.__mro__:
-            if base is not object:
-                methods = filter(callable, vars(base).values())
-                selectors |= dict.fromkeys(methods, attrgetter(field_name))
+        if is_plain_class:  # a union or a generic alias cannot be a part
+            select_part = attrgetter(field_name)
+            for method in _methods_of(part_type):
+                selectors[method] = select_part
     return selectors
+
+
+def _methods_of(part_type: type) -> Iterator[object]:
+    """Yield the methods that a class defines or inherits, except the methods of `object`."""
+    for base in part_type.__mro__:
+        if base is not object:
+            yield from filter(callable, vars(base).values())

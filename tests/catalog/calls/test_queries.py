@@ -38,7 +38,7 @@ async def test_a_method_of_another_class_is_refused_with_the_remedy(autojump_clo
     """Nothing is sent."""
     with pytest.raises(ProtocolError, match=r"Jobs has no public method Keys\.get"):
         await cluster.nodes["c1"].get("key")
-    with pytest.raises(ProtocolError, match="give `connect`"):
+    with pytest.raises(ProtocolError, match="pass the class that defines the method"):
         await cluster.nodes["s1"].do(Keys.delete, "key")
 
 
