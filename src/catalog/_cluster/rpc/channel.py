@@ -50,9 +50,9 @@ class Frame(NamedTuple):
     def to_bytes(self) -> bytes:
         """Return the frame with its length in front."""
         label = self.label.encode()
-        header = HEADER.pack(self.kind, self.number, len(label)) + label
-        length = len(header) + len(self.body)
-        return length.to_bytes(LENGTH_BYTES) + header + self.body
+        header = HEADER.pack(self.kind, self.number, len(label))
+        length = len(header) + len(label) + len(self.body)
+        return length.to_bytes(LENGTH_BYTES) + header + label + self.body
 
 
 def decode(data: bytes) -> Frame:
@@ -68,7 +68,7 @@ def decode(data: bytes) -> Frame:
 
 
 def frame_length(start: Bytes, limit: int) -> int:
-    """Return the length with which a frame begins; raise `ProtocolError` if it is too high."""
+    """Decode the length prefix of a frame; raise `ProtocolError` if it exceeds `limit`."""
     length = int.from_bytes(start[:LENGTH_BYTES])
     if length > limit:
         raise ProtocolError(f"a frame of {length} bytes; the limit is {limit}")
@@ -110,34 +110,46 @@ class FrameStream:
         try:
             while True:
                 await self._has_unsent.wait()
-                while chunk := self._send_buffer[:CHUNK_BYTES]:
-                    with trio.fail_after(SEND_SECONDS_MAX):
-                        await raw_stream(self.stream).send_all(chunk)
-                    del self._send_buffer[: len(chunk)]
+                await self._flush()
                 self._has_unsent = trio.Event()
                 self._senders.unpark_all()
         finally:
             self._send_buffer.clear()
             self._senders.unpark_all()
 
+    async def _flush(self) -> None:
+        """Send the buffer in chunks until it is empty; raise `TooSlowError` if the peer stalls."""
+        while self._send_buffer:
+            chunk = self._send_buffer[:CHUNK_BYTES]
+            with trio.fail_after(SEND_SECONDS_MAX):
+                await raw_stream(self.stream).send_all(chunk)
+            del self._send_buffer[: len(chunk)]
+
     async def receive(self, on_part: Callable[[], None] = lambda: None) -> Frame | None:
         """Return the next frame, or `None` if the peer has closed the stream.
 
         `on_part` is called each time only a part of the frame has arrived.
         """
-        received = self._receive_buffer
-        while True:
-            if len(received) >= LENGTH_BYTES:
-                end = LENGTH_BYTES + frame_length(received, self._frame_bytes_max)
-                if len(received) >= end:
-                    frame = decode(bytes(received[LENGTH_BYTES:end]))
-                    del received[:end]
-                    return frame
+        while (frame := self._pop_frame()) is None:
+            if len(self._receive_buffer) >= LENGTH_BYTES:
                 on_part()
             data = await receive_next(self.stream)
             if not data:
-                if received:
+                if self._receive_buffer:
                     raise ProtocolError("the stream ended within a frame")
                 return None
-            received += data
+            self._receive_buffer += data
             self.last_contact = trio.current_time()
+        return frame
+
+    def _pop_frame(self) -> Frame | None:
+        """Remove and return the first buffered frame, or return `None` if it is incomplete."""
+        buffer = self._receive_buffer
+        if len(buffer) < LENGTH_BYTES:
+            return None
+        end = LENGTH_BYTES + frame_length(buffer, self._frame_bytes_max)
+        if len(buffer) < end:
+            return None
+        frame = decode(bytes(buffer[LENGTH_BYTES:end]))
+        del buffer[:end]
+        return frame

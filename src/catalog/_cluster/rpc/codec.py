@@ -38,13 +38,20 @@ def encode_call(call: AgentCall) -> bytes:
 
 
 def decode_call(name: str, body: bytes, offers: Mapping[str, Offer]) -> AgentCall:
-    """Return a call with valid arguments, or raise `ProtocolError`."""
-    if (offer := offers.get(name)) is None:
+    """Decode a call of the method `name`, and validate its arguments.
+
+    Raises `ProtocolError` if the method is not in `offers`, or if the body is invalid.
+    """
+    offer = offers.get(name)
+    if offer is None:
         raise not_offered(name)
     serializers = _serializers(offer.method)
     try:
-        token, datacenter, plain = load_message(body)
-        arguments = {key: serializers[key].typed(value) for key, value in plain.items()}
+        token, datacenter, plain_arguments = load_message(body)
+        arguments = {
+            parameter: serializers[parameter].typed(value)
+            for parameter, value in plain_arguments.items()
+        }
         validate(arguments)
         with_defaults = offer.bind(args=(), kwargs=arguments)
         return AgentCall(offer, with_defaults, str(token), str(datacenter))
@@ -59,7 +66,7 @@ def encode_result(offer: Offer, result: Any) -> bytes:
 
 
 def decode_result(offer: Offer, body: bytes) -> Any:
-    """Return a result, or raise `ProtocolError`."""
+    """Decode the body of a result's frame; raise `ProtocolError` if it is invalid."""
     serializer = _serializers(offer.method)["return"]
     try:
         return serializer.typed(load_message(body))
@@ -71,13 +78,14 @@ def decode_result(offer: Offer, body: bytes) -> Any:
 def _serializers(method: Callable[..., Any]) -> dict[str, quorum.Form]:
     """Return the serializer of each parameter by name, and that of the result as "return"."""
     hints = get_type_hints(method)
-    names = offer_of(method).signature.parameters
-    return {name: quorum.Form(hints.get(name, Any)) for name in (*names, "return")}
+    parameters = offer_of(method).signature.parameters
+    names = [*parameters, "return"]
+    return {name: quorum.Form(hints.get(name, Any)) for name in names}
 
 
 def dumps(plain: object, bytes_max: int) -> bytes:
     """Encode plain data as CBOR; raise `ProtocolError` if the result exceeds `bytes_max`."""
     data = cbor2.dumps(plain)
     if len(data) > bytes_max:
-        raise ProtocolError(f"a message has {len(data)} bytes; the limit is {bytes_max}")
+        raise ProtocolError(f"the message is {len(data)} bytes long; the limit is {bytes_max}")
     return data

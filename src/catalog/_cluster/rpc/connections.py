@@ -133,7 +133,7 @@ class Connection:
         await trio.lowlevel.checkpoint_if_cancelled()
         await self._channel.wait_writable()
         if self.ended.is_set():
-            raise Unreachable(f"the agent at {self._address} takes no requests")
+            raise Unreachable(f"the connection to the agent at {self._address} has closed")
         has_silence_limit = patience < inf
         number = next(self._call_numbers)
         pending = _PendingCall()
@@ -158,8 +158,8 @@ class Connection:
         """
         self._channel.put(Frame(CANCEL, number))
         is_silent = self._channel.last_contact <= sent_at
-        response_is_late = sent_at <= trio.current_time() - LATE_SECONDS
-        if is_silent and response_is_late:
+        is_late = sent_at <= trio.current_time() - LATE_SECONDS
+        if is_silent and is_late:
             self.retire()
 
     def _result_of(self, pending: _PendingCall) -> object:
@@ -184,7 +184,7 @@ class Connection:
         """
         silent_rounds = 0
         while silent_rounds < PATIENCE_ROUNDS:
-            if silent_rounds == 1:
+            if silent_rounds == 1:  # a single ping, which a busy but healthy agent will answer
                 self._channel.put(Frame(PING))
             last_contact = self._channel.last_contact
             with trio.move_on_after(patience / PATIENCE_ROUNDS):
@@ -202,21 +202,25 @@ class Connection:
         self._is_retired = True
 
     async def run(self) -> None:
-        """Carry calls and responses until the connection closes."""
+        """Carry calls and responses until the connection closes. Log a transport error."""
         try:
             async with self._channel.stream, trio.open_nursery() as nursery:
                 nursery.start_soon(self._channel.write)
                 nursery.start_soon(self._monitor_liveness, nursery.cancel_scope)
-                try:
-                    while frame := await self._channel.receive():
-                        self._handle_frame(frame)
-                finally:
-                    self._close()
+                await self._receive_responses()
                 nursery.cancel_scope.cancel()
         except* TRANSPORT_ERRORS as group:
             text = "connection to the agent at %(address)s: %(error)s"
-            why = str(first_error(group))
-            log_event(INFO, "connection_lost", text, address=self._address, error=why)
+            reason = str(first_error(group))
+            log_event(INFO, "connection_lost", text, address=self._address, error=reason)
+
+    async def _receive_responses(self) -> None:
+        """Handle the agent's frames until the stream ends, then fail the pending calls."""
+        try:
+            while frame := await self._channel.receive():
+                self._handle_frame(frame)
+        finally:
+            self._close()
 
     def _close(self) -> None:
         """Refuse further calls, and wake the pending ones, which then raise `ConnectionLost`."""
@@ -259,7 +263,8 @@ class Connection:
             self._peer_cluster_id = Hello.from_frame(frame).cluster_id
             self._identity.learn(self._peer_cluster_id)
             return
-        if self._peer_cluster_id and self._peer_cluster_id != self._identity.id:
+        cluster_ids_differ = self._peer_cluster_id and self._peer_cluster_id != self._identity.id
+        if cluster_ids_differ:
             # Since the call was sent, either end may have learned of a recovery.
             self._identity.check(self._peer_cluster_id)
             self._identity.follow(self._peer_cluster_id)
@@ -267,7 +272,8 @@ class Connection:
         if frame.kind == DELTA and self._decode_delta is not None:
             # Decode it even if its caller has given up, because the next delta builds on it.
             answer = self._decode_delta(frame.body)
-        if pending := self._pending.get(frame.number):  # else it is a ping, or its caller gave up
+        pending = self._pending.get(frame.number)
+        if pending is not None:  # otherwise the frame is a ping, or its caller has given up
             pending.answer = answer
             pending.ended.set()
 
@@ -304,7 +310,7 @@ class Connections:
 
     @property
     def last_contact(self) -> float:
-        """The oldest last-contact time among the agents with pending calls; `inf` without any."""
+        """When the longest-silent agent with a pending call last sent data; `inf` if none."""
         busy = (peer for peer in self._open_connections.values() if peer.has_pending_calls)
         return min((peer.last_contact for peer in busy), default=inf)
 
@@ -367,9 +373,10 @@ class Connections:
                 on_send(address)
                 return await self.send(address, call)
             except (Unreachable, ConnectionLost) as error:
-                if isinstance(error, ConnectionLost) and not call.offer.repeatable:
+                may_have_run = isinstance(error, ConnectionLost)
+                if may_have_run and not call.offer.repeatable:
                     raise
-                if deadline is None:
+                if deadline is None:  # the timeout starts at the first failure
                     deadline = trio.current_time() + timeout
                 if trio.current_time() >= deadline or self._is_closed:
                     raise NoServers(error.reason) from error.__cause__
@@ -384,17 +391,26 @@ class Connections:
         an agent is dialed even if a later one is already connected. Raise `Unreachable` if none
         answers.
         """
-        if not in_order and (connected := self._first_connected(addresses)):
-            return connected
+        if not in_order:
+            connected = self._first_connected(addresses)
+            if connected is not None:
+                return connected
+        return await self._dial_staggered(addresses)
+
+    async def _dial_staggered(self, addresses: Sequence[Address]) -> Address:
+        """Dial the agents in order, `ATTEMPT_DELAY` apart, and return the first that connects.
+
+        If all attempts so far have failed, the next starts at once. Raise `Unreachable` at the end.
+        """
         attempts: list[_DialAttempt] = []
-        for number, address in enumerate(addresses, 1):
-            candidates = addresses[:number]
+        for position, address in enumerate(addresses, start=1):
+            candidates = addresses[:position]
             if not self._is_connected(address):
                 await self._wait_to_dial()
             if connected := self._first_connected(candidates):
                 return connected
             attempts.append(self._start_dial(address))
-            is_last = number == len(addresses)
+            is_last = position == len(addresses)
             head_start = inf if is_last else ATTEMPT_DELAY
             with trio.move_on_after(head_start):
                 if connected := await self._wait_connected(candidates, attempts):
@@ -472,13 +488,15 @@ class Connections:
 
     async def _run_connection(self, address: Address) -> None:
         """Dial an agent, report the outcome to all waiters, and run the connection."""
+        attempt = self._attempts[address]
         try:
-            stream, hello = await self._dial(address, RPC_PURPOSE, "")
+            stream, hello = await self._dial(address, RPC_PURPOSE, detail="")
         except QuorumError as error:
-            self._attempts[address].error = error
+            attempt.error = error
             return
         finally:
-            self._attempts.pop(address).has_ended = True
+            attempt.has_ended = True
+            del self._attempts[address]
             self._dial_waiters.unpark_all()
         # An agent also calls peers of other clusters, and must not adopt their ID.
         if self._is_client:
@@ -488,7 +506,8 @@ class Connections:
         )
         self._open_connections[address] = connection
         await connection.run()
-        if self._open_connections.get(address) is connection:
+        was_replaced = self._open_connections.get(address) is not connection
+        if not was_replaced:
             del self._open_connections[address]
 
     async def _dial(
@@ -499,13 +518,12 @@ class Connections:
         The arguments and errors are the same as for `open_stream`.
         """
         self._raise_if_closed()
-        if address not in self._dialers:
-            dialer = Dialer([address], seconds=DIAL_SECONDS_MAX, faults=TRANSPORT_ERRORS)
-            self._dialers.put(address, dialer)
+        dialer = self._dialer_for(address)
+        shake_hands = partial(self._client_handshake, purpose, detail, relayed=relayed)
         try:
             outcome = await on_trio.dial(
-                self._dialers[address],
-                partial(self._client_handshake, purpose, detail, relayed=relayed),
+                dialer,
+                shake_hands,
                 self._nursery,
                 source=self._source,
                 open_stream=self._open_stream,
@@ -517,6 +535,13 @@ class Connections:
             await trio.aclose_forcefully(outcome.stream)
             raise outcome.error
         return outcome.stream, outcome.hello
+
+    def _dialer_for(self, address: Address) -> Dialer:
+        """Return the dialer of an address, and create it if necessary."""
+        if address not in self._dialers:
+            dialer = Dialer([address], seconds=DIAL_SECONDS_MAX, faults=TRANSPORT_ERRORS)
+            self._dialers.put(address, dialer)
+        return self._dialers[address]
 
     async def _client_handshake(
         self, purpose: str, detail: str, raw: trio.abc.Stream, address: Address, *, relayed: bool
@@ -551,7 +576,13 @@ def _unreachable(attempts: list[_DialAttempt]) -> Unreachable:
     default_reason = "the agent has closed the connection" if attempts else NO_SERVER
     reasons = "; ".join(map(reason_of, errors))
     unreachable = Unreachable(reasons or default_reason)
-    # Prefer an `OSError` as the cause, because it tells the caller that a retry may help.
-    causes = [error.__cause__ for error in errors]
-    unreachable.__cause__ = max(causes, key=lambda cause: isinstance(cause, OSError), default=None)
+    unreachable.__cause__ = _most_useful_cause(errors)
     return unreachable
+
+
+def _most_useful_cause(errors: list[Exception]) -> BaseException | None:
+    """Return the cause of one of the errors. Prefer an `OSError`, which says a retry may help."""
+    for error in errors:
+        if isinstance(error.__cause__, OSError):
+            return error.__cause__
+    return errors[0].__cause__ if errors else None

@@ -72,10 +72,11 @@ def _code_and_text(error: Exception) -> tuple[str, str]:
 
 def error_of(failure: Frame) -> Exception:
     """Return the error that a frame reports."""
+    code = failure.label
     text = failure.body.decode(errors="replace")
-    if failure.label.startswith(REFUSED):
-        return errors.CallRefused(text, failure.label.removeprefix(REFUSED))
-    if failure.label == "bad-request" and text.startswith(NOT_UPGRADED):
+    if code.startswith(REFUSED):
+        return errors.CallRefused(text, code.removeprefix(REFUSED))
+    if code == "bad-request" and text.startswith(NOT_UPGRADED):
         return errors.NotUpgraded(text.removeprefix(NOT_UPGRADED))
-    error_class = CODES.get(failure.label, errors.QuorumError)  # a later release may add codes
+    error_class = CODES.get(code, errors.QuorumError)  # a later release may add codes
     return error_class(text)

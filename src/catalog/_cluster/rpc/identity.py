@@ -44,9 +44,9 @@ class ClusterIdentity:
     def check(self, theirs: str) -> None:
         """Raise `OtherCluster` unless an agent with this ID may answer our requests."""
         if not self.accepts(theirs):
-            where = f"the cluster with ID {theirs[:64]}" if theirs else "no cluster yet"
+            their_cluster = f"the cluster with ID {theirs[:64]}" if theirs else "no cluster yet"
             raise OtherCluster(
-                f"it belongs to {where}, and the caller to the one with ID {self.id}"
+                f"it belongs to {their_cluster}, but the caller's cluster has ID {self.id}"
             )
 
     def learn(self, theirs: str) -> None:

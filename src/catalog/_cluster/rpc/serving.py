@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from logging import DEBUG, ERROR, INFO, WARNING
 from typing import Any, Final, TypeAlias
@@ -107,7 +107,7 @@ class Serving:
         The connection's calls of `offers` are passed to `answer`. A stream for another protocol
         goes to its handler in `purposes`.
         """
-        host = peer_host(raw, "")
+        host = peer_host(raw, "")  # empty if the address is unknown
         CALLER_ADDRESS.set(host)
         try:
             async with raw:
@@ -121,9 +121,9 @@ class Serving:
             self._log_closed(host, first_error(group))
 
     async def _dispatch_stream(
-        self, stream: trio.abc.Stream, hello: Hello, host: str, calls: StreamHandler
+        self, stream: trio.abc.Stream, hello: Hello, host: str, rpc_handler: StreamHandler
     ) -> None:
-        """Hand a stream to the handler for its purpose; `calls` is the handler for RPCs.
+        """Hand a stream to the handler for its purpose.
 
         A `QuorumError` is re-raised. If the stream has not been accepted yet, the caller first
         receives that error as the reason for the refusal.
@@ -137,39 +137,50 @@ class Serving:
             return stream
 
         try:
-            handler = calls if hello.purpose == RPC_PURPOSE else self.purposes.get(hello.purpose)
-            if handler is None:
-                raise ProtocolError(f"this agent has no streams for {hello.purpose[:64]!r}")
-            with self._count_connection(hello, host):
+            handler = rpc_handler if hello.purpose == RPC_PURPOSE else self._handler(hello.purpose)
+            with self._count_for_purpose(hello), self._count_for_host(hello, host):
                 await handler(hello, accept)
         except QuorumError as error:
             if not is_accepted:
                 await refuse(stream, error)
             raise
 
+    def _handler(self, purpose: str) -> StreamHandler:
+        """Return the handler for a purpose other than RPCs, or raise `ProtocolError`."""
+        handler = self.purposes.get(purpose)
+        if handler is None:
+            raise ProtocolError(f"this agent does not serve {purpose[:64]!r} streams")
+        return handler
+
     @contextmanager
-    def _count_connection(self, hello: Hello, host: str) -> Iterator[None]:
-        """Count a connection during the block; raise `ProtocolError` if it exceeds a limit."""
+    def _count_for_purpose(self, hello: Hello) -> Iterator[None]:
+        """Count a connection during the block; raise `ProtocolError` at its purpose's limit."""
         if hello.for_program:
             purpose = "any"  # programs share one limit for all purposes
             limit = clients_max()
         else:
             purpose = hello.purpose
             limit = CONNECTIONS_MAX
-        purpose_key = (purpose, hello.for_program)
-        host_key = (host, hello.for_program)
-        counts_per_host = bool(host) and hello.purpose == RPC_PURPOSE
-        if self._by_purpose[purpose_key] >= limit:
+        key = (purpose, hello.for_program)
+        if self._by_purpose[key] >= limit:
             raise ProtocolError(f"this agent has {limit} connections already")
-        if counts_per_host and self._by_host[host_key] >= self._per_host_max:
-            raise ProtocolError(
-                f"{self._per_host_max} connections are from {host} (`connections_per_host_max`)"
-            )
-        with (
-            _counted(self._by_purpose, purpose_key),
-            _counted(self._by_host, host_key) if counts_per_host else nullcontext(),
-        ):
+        with _counted(self._by_purpose, key):
             yield
+
+    def _count_for_host(self, hello: Hello, host: str) -> AbstractContextManager[None]:
+        """Count an RPC connection during the block; raise `ProtocolError` at its host's limit.
+
+        Other streams, and connections from an unknown host, are not counted.
+        """
+        if hello.purpose != RPC_PURPOSE or not host:
+            return nullcontext()
+        key = (host, hello.for_program)
+        if self._by_host[key] >= self._per_host_max:
+            raise ProtocolError(
+                f"this agent already has {self._per_host_max} connections from {host} "
+                f"(`connections_per_host_max`)"
+            )
+        return _counted(self._by_host, key)
 
     def _log_closed(self, host: str, error: Exception) -> None:
         """Log why a connection was closed.
@@ -177,10 +188,14 @@ class Serving:
         A refused caller keeps reconnecting, so most repetitions of a reason get level DEBUG.
         """
         reason = str(error) or "too slow"  # a timeout has no message
-        level = DEBUG
-        is_notable = isinstance(error, ProtocolError | HandshakeAborted)
-        if is_notable and self._refusals.failed(reason, trio.current_time()):
-            level = INFO if isinstance(error, HandshakeAborted) else WARNING
+        is_refused_or_aborted = isinstance(error, ProtocolError | HandshakeAborted)
+        is_notable = is_refused_or_aborted and self._refusals.failed(reason, trio.current_time())
+        if not is_notable:
+            level = DEBUG
+        elif isinstance(error, HandshakeAborted):
+            level = INFO
+        else:
+            level = WARNING
         text = "%(node)s: a connection from %(host)s was closed: %(reason)s"
         log_event(level, "caller_closed", text, node=self.handshake.name, host=host, reason=reason)
 
@@ -222,7 +237,8 @@ class _Calls:
 
     async def _receive(self, nursery: trio.Nursery, channel: FrameStream) -> None:
         """Handle the caller's frames until it disconnects."""
-        while frame := await channel.receive(partial(self._report_progress, channel)):
+        report_progress = partial(self._report_progress, channel)
+        while frame := await channel.receive(on_part=report_progress):
             await channel.wait_writable()
             if frame.kind == PING:
                 channel.put(Frame(PING))
@@ -238,14 +254,12 @@ class _Calls:
         if refusal := self._why_overloaded():
             channel.put(failure_of(frame.number, Overloaded(refusal)))
             return
-        size = CALL_BYTES + len(frame.body)
+        size = _memory_of(frame)
         self._serving.memory += size
         shared_calls = self._serving.shared_calls
         is_alone = not self._in_flight
         if shared_calls is not None and shared_calls.accepts(frame.label, is_alone=is_alone):
-            if not self._has_sender:
-                self._has_sender = True
-                nursery.start_soon(self._send_shared_results, channel)
+            self._ensure_sender(nursery, channel)
             call = SharedCall(frame.number, size, self._on_finished)
             self._in_flight[frame.number] = call
             shared_calls.join(call, frame, partial(self._execute, channel, frame))
@@ -254,12 +268,18 @@ class _Calls:
             self._in_flight[frame.number] = scope
             nursery.start_soon(self._respond, channel, frame, scope)
 
+    def _ensure_sender(self, nursery: trio.Nursery, channel: FrameStream) -> None:
+        """Start the task that sends the responses of shared calls, unless it is running."""
+        if not self._has_sender:
+            self._has_sender = True
+            nursery.start_soon(self._send_shared_results, channel)
+
     def _why_overloaded(self) -> str | None:
         """Return why no further call can be accepted now, or `None` if there is room."""
         if len(self._in_flight) >= CALLS_MAX:
             return f"{CALLS_MAX} requests are under way on this connection; back off"
         if self._serving.memory >= MEMORY_BYTES_MAX:
-            return "too many requests are under way at this agent; ask another"
+            return "too many requests are under way at this agent; ask another agent"
         return None
 
     def _end(self, number: int) -> None:
@@ -268,8 +288,9 @@ class _Calls:
         A shared call is also released here. A call with its own task is released by `_respond`.
         """
         call = self._in_flight.get(number)
-        if call is not None:
-            call.cancel()
+        if call is None:
+            return
+        call.cancel()
         if isinstance(call, SharedCall):
             self._serving.memory -= call.size
             del self._in_flight[number]
@@ -284,7 +305,7 @@ class _Calls:
                 self._send_cluster_id(channel)
                 channel.put(self._response(frame.number, outcome))
         finally:
-            self._serving.memory -= CALL_BYTES + len(frame.body)
+            self._serving.memory -= _memory_of(frame)
             del self._in_flight[frame.number]
 
     async def _execute(self, channel: FrameStream, frame: Frame) -> Outcome:
@@ -302,15 +323,19 @@ class _Calls:
         """Encode an outcome. The frame must be sent, because later deltas build on it."""
         if isinstance(outcome, Frame):  # a failure, which may have another caller's number
             return outcome._replace(number=number)
-        call, value, deltas = outcome
         try:
-            if self._encode_delta is not None:
-                delta = self._encode_delta(call, value, deltas)
-                if delta:
-                    return Frame(DELTA, number, body=delta)
-            return Frame(RESULT, number, body=codec.encode_result(call.offer, value))
+            return self._result_frame(number, outcome)
         except Exception as error:  # noqa: BLE001 - the caller gets any error
-            return _failure_frame(number, call.offer.name, error)
+            return _failure_frame(number, outcome.call.offer.name, error)
+
+    def _result_frame(self, number: int, result: Result) -> Frame:
+        """Encode a result as a delta if its method supports that, and otherwise in full."""
+        call, value, deltas = result
+        if self._encode_delta is not None:
+            delta = self._encode_delta(call, value, deltas)
+            if delta:
+                return Frame(DELTA, number, body=delta)
+        return Frame(RESULT, number, body=codec.encode_result(call.offer, value))
 
     def _on_finished(self, call: SharedCall, outcome: Outcome) -> None:
         """Queue the outcome of a shared call for `_send_shared_results`."""
@@ -334,11 +359,13 @@ class _Calls:
         size = 0
         while self._finished and len(frames) < RESPONSES_PER_TURN and size < CHUNK_BYTES:
             call, outcome = self._finished.popleft()
-            if self._in_flight.get(call.number) is call:  # else it was cancelled meanwhile
-                self._end(call.number)
-                response = self._response(call.number, outcome)
-                frames.append(response)
-                size += len(response.body)
+            was_cancelled = self._in_flight.get(call.number) is not call
+            if was_cancelled:
+                continue
+            self._end(call.number)
+            response = self._response(call.number, outcome)
+            frames.append(response)
+            size += len(response.body)
         return frames
 
     def _turns_for(self, frame: Frame) -> Turns:
@@ -377,6 +404,11 @@ class _Calls:
                 scope.cancel()
                 return
             await trio.sleep(IDLE_SECONDS_MAX / 2)
+
+
+def _memory_of(call: Frame) -> int:
+    """Return the bytes that a call in flight counts towards `MEMORY_BYTES_MAX`."""
+    return CALL_BYTES + len(call.body)
 
 
 @contextmanager

@@ -59,10 +59,11 @@ class SharedCall:
 
     def cancel(self) -> None:
         """Stop waiting for the outcome, and cancel the run if no other call waits for it."""
-        if self.run is not None:
-            del self.run.callers[self]
-            if not self.run.callers:
-                self.run.scope.cancel()
+        if self.run is None:
+            return
+        del self.run.callers[self]
+        if not self.run.callers:
+            self.run.scope.cancel()
 
 
 class SharedCalls:
@@ -90,8 +91,11 @@ class SharedCalls:
     @property
     def joined_count(self) -> int:
         """The number of waiting calls that share the run of an earlier call."""
-        runs = (run for run in self._open_runs.values() if run.key.method == self._waits)
-        return sum(max(0, len(run.callers) - 1) for run in runs)
+        count = 0
+        for run in self._open_runs.values():
+            if run.key.method == self._waits and run.callers:
+                count += len(run.callers) - 1  # all but the first
+        return count
 
     def accepts(self, method: str, *, is_alone: bool) -> bool:
         """Return whether a call of `method` should use a shared run.
@@ -99,8 +103,9 @@ class SharedCalls:
         `is_alone` means that its connection has no other call in flight. Such a read is not shared,
         because it is quicker in a task of its own.
         """
-        is_shareable = method == self._waits or (method == self._reads and not is_alone)
-        return is_shareable and self._may_share()
+        is_wait = method == self._waits
+        is_concurrent_read = method == self._reads and not is_alone
+        return (is_wait or is_concurrent_read) and self._may_share()
 
     def join(
         self, call: SharedCall, frame: Frame, execute: Callable[[], Awaitable[Outcome]]
@@ -119,7 +124,7 @@ class SharedCalls:
         """Execute a call once, and hand the outcome to all of its callers."""
         with run.scope:
             await take_turn()
-            if run.key.method == self._reads:
+            if run.key.method == self._reads:  # a later caller must not get an earlier state
                 self._close_to_new_calls(run)
             outcome = await execute()
             for call in run.callers:

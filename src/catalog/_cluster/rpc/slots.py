@@ -30,12 +30,12 @@ class Slots:
         If no slot is free, an agent evicts the newest holder that is `for_program`. That holder's
         block is cancelled, and ends without an error.
         """
-        if self._free.value == 0:
-            can_evict = not for_program and bool(self._evictable)
-            if not can_evict:
+        is_full = self._free.value == 0
+        if is_full:
+            if for_program or not self._evictable:
                 raise Overloaded(self._refusal)
-            newest, _ = self._evictable.popitem()
-            newest.cancel()
+            newest_program, _ = self._evictable.popitem()
+            newest_program.cancel()
         await self._free.acquire()
         with trio.CancelScope() as scope:
             if for_program:

@@ -69,7 +69,7 @@ async def test_an_early_disconnect_is_not_reported_as_missing_tls(agents, issue,
         while "was closed" not in caplog.text:  # noqa: ASYNC110 - a log has no event
             await trio.sleep(0.01)
 
-    assert "it ended before its handshake" in caplog.text
+    assert "the peer disconnected during the handshake" in caplog.text
     assert "does not use TLS" not in caplog.text
 
 
