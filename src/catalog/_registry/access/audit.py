@@ -28,6 +28,8 @@ NAMES: Final = (
     *("accessor", "policy", "role"),
 )
 """The arguments and fields that name the affected resource."""
+ROW_PARAMETERS: Final = ("service", "token", "policy", "role")
+"""The parameters that may hold a whole row, whose fields are searched for `NAMES` too."""
 RELAYED_HOST: Final = ContextVar("relayed_host", default="")
 """The host of the program for which this task of a server sends a command, if there is one."""
 
@@ -86,12 +88,12 @@ class Audit:
             queue.put_nowait(record)
         except Full:
             if not self._dropped_lines:
-                text = "the audit log is too slow; lines are missing, and requests go on"
+                text = "the audit log is too slow; lines are dropped, but requests are still served"
                 log_event(WARNING, "audit_slow", text)
             self._dropped_lines += 1
         else:
             if self._dropped_lines:
-                text = "%(count)d lines are missing in the audit log"
+                text = "%(count)d lines are missing from the audit log"
                 log_event(WARNING, "audit_gap", text, count=self._dropped_lines)
             self._dropped_lines = 0
 
@@ -102,11 +104,11 @@ def _resource_names(arguments: Mapping[str, object]) -> dict[str, str]:
     The result has an entry for each of `NAMES` that occurs. Long names are truncated.
     """
     candidates = [(name, arguments.get(name)) for name in NAMES]
-    for parameter in ("service", "token", "policy", "role"):
-        written_value = arguments.get(parameter)
-        candidates += [(name, getattr(written_value, name, None)) for name in NAMES]
-    names = {name: text for name, text in candidates if isinstance(text, str)}
-    return {name: one_line(text, TEXT_BYTES_MAX) for name, text in names.items()}
+    for parameter in ROW_PARAMETERS:
+        row = arguments.get(parameter)
+        candidates += [(name, getattr(row, name, None)) for name in NAMES]
+    found = {name: value for name, value in candidates if isinstance(value, str)}
+    return {name: one_line(value, TEXT_BYTES_MAX) for name, value in found.items()}
 
 
 def _shortened(reasons: Sequence[str]) -> Iterator[str]:

@@ -48,7 +48,8 @@ def permissions_of(bearer: Bearer) -> Permissions:
     key = bearer.accessor, bearer.default
     compiled = _COMPILED.get(key)
     if compiled is None or compiled.bearer != bearer:
-        compiled = _Compiled(bearer, Permissions(bearer.policies, bearer.default))
+        permissions = Permissions(bearer.policies, bearer.default)
+        compiled = _Compiled(bearer, permissions)
         if len(_COMPILED) >= COMPILED_MAX:
             _COMPILED.clear()
         _COMPILED[key] = compiled
@@ -73,43 +74,48 @@ class CheckedCaller(Caller):
 
     @property
     def filtered(self) -> bool:
-        """Whether results were hidden. An anonymous caller is told only after `disclose`."""
+        """Whether rows were hidden. For an anonymous caller, false until `disclose` is called."""
         return self._discloses_filtering and self._has_filtered and not self.report_only
 
     def disclose(self) -> None:
-        """See `Caller.disclose`."""
+        """Let `filtered` tell even an anonymous caller that rows were hidden."""
         self._discloses_filtering = True
 
     def may(self, need: Need) -> bool:
-        """See `Caller.may`."""
+        """Return whether the caller has a permission, or that permission is not enforced."""
         return not self._enforces(need) or self.missing((need,)) is None
 
     def require(self, *wanted: Need) -> None:
-        """See `Caller.require`."""
-        if (missing := self.missing(wanted)) is None:
+        """Raise `Denied` if an enforced permission is missing. Report any other missing one."""
+        missing = self.missing(wanted)
+        if missing is None:
             return
-        if (enforced := self._missing_and_enforced(wanted)) is not None:
+        enforced = self._missing_and_enforced(wanted)
+        if enforced is not None:
             raise self._denial(enforced)
         if self._report is not None:
             self._report(self._describe_denial(missing))
 
     def may_read(self, resource: str, name: str = "") -> bool:
-        """See `Caller.may_read`."""
+        """Return whether the caller may see a row, and record a denial for `filtered`.
+
+        Report-only mode reports the first denial, and hides only what it still enforces.
+        """
         if self.permissions.allows(resource, READ, name):
             return True
         need = Need(resource, READ, name)
-        should_report = self.report_only and not self._has_filtered  # only the first hidden row
+        should_report = self.report_only and not self._has_filtered
         if should_report and self._report is not None:
             self._report(self._describe_denial(need))
         self._has_filtered = True
         return not self._enforces(need)
 
     def reads_all(self, *resources: str) -> bool:
-        """See `Caller.reads_all`."""
+        """Return whether the caller may read every name of each of these resources."""
         return all(map(self.permissions.reads_all, resources))
 
     def visible(self, value: Any) -> Any:
-        """See `Caller.visible`."""
+        """Return a value without the rows that the caller may not read; see `Caller.visible`."""
         return visible(value, self)
 
     def missing(self, wanted: Iterable[Need]) -> Need | None:
@@ -146,10 +152,12 @@ class CheckedCaller(Caller):
         """Fill in the name of the called agent, if an `agent` permission names none."""
         if need.resource != "agent":
             return need
-        names_its_agents = need.name or need.below
-        return need if names_its_agents else evolve_unchecked(need, name=self.agent)
+        if need.name or need.below:  # it already names an agent, or a prefix of names
+            return need
+        return evolve_unchecked(need, name=self.agent)
 
     def _denial(self, need: Need) -> Denied:
+        """Return the error for a missing permission."""
         hint = IMPLICIT if self.accessor == ANONYMOUS.accessor else ""
         denial = Denied(f"Permission denied: {self._describe_denial(need)}{hint}")
         if need == ANY_WRITE:  # required by commands that have nothing to change
@@ -166,7 +174,7 @@ class CheckedCaller(Caller):
 def may_discover(caller: Caller, service: str) -> bool:
     """Return whether a caller may read a service on at least one node, present or future."""
     if not isinstance(caller, CheckedCaller) or caller.report_only:
-        return True
+        return True  # nothing is enforced
     permissions = caller.permissions
     return permissions.allows("service", READ, service) and permissions.reads_any("node")
 
@@ -215,13 +223,18 @@ class Authorizer:
         In each window of `REPORT_SECONDS`, repeated warnings and any beyond `REPORTS_MAX` are
         dropped.
         """
-        now = self.wall_clock()
-        if abs(now - self._window_started_at) >= REPORT_SECONDS:  # the clock may be set back
-            self._window_started_at = now
-            self._logged_in_window = set()
+        self._start_window_if_due()
         host = request.host or "this agent"
         line = one_line(f"{request.name} would be denied: {reason} (from {host})")
         is_window_full = len(self._logged_in_window) >= REPORTS_MAX
         if line not in self._logged_in_window and not is_window_full:
             self._logged_in_window.add(line)
             log_event(WARNING, "denied", "%(reason)s", reason=line)
+
+    def _start_window_if_due(self) -> None:
+        """Forget the logged denials once `REPORT_SECONDS` have passed."""
+        now = self.wall_clock()
+        elapsed = abs(now - self._window_started_at)  # the clock may have been set back
+        if elapsed >= REPORT_SECONDS:
+            self._window_started_at = now
+            self._logged_in_window = set()

@@ -30,6 +30,8 @@ SIMPLE_ESCAPES: Final = dict(zip(b'abfnrtv\\"', b'\a\b\f\n\r\t\v\\"', strict=Tru
 """The byte for which each letter stands after a backslash."""
 QUOTED_CHARS_MAX: Final = 40
 """The number of characters of a token that an error message shows."""
+UNKNOWN_CHARS_MAX: Final = 10
+"""The number of characters that an error message shows of text that matches no token."""
 
 Value: TypeAlias = "str | tuple[Setting, ...]"
 
@@ -101,7 +103,11 @@ class _Reader:
             return first.value
         if first.kind == "{":
             return self._parse_block("}", depth)
-        settings: list[Setting] = []  # a list of blocks is the same as one block
+        return self._parse_list(depth)
+
+    def _parse_list(self, depth: int) -> tuple[Setting, ...]:
+        """Parse a list of blocks up to and including its `]`, and merge them into one block."""
+        settings: list[Setting] = []
         while not self._accept("]"):
             self._expect("{")
             settings += self._parse_block("}", depth)
@@ -131,7 +137,7 @@ class _Reader:
         while position < len(text):
             token_match = TOKEN.match(text, position)
             if token_match is None:
-                excerpt = text[position : position + 10]
+                excerpt = text[position : position + UNKNOWN_CHARS_MAX]
                 raise self._syntax_error(line, f"unexpected {excerpt!r}")
             source = token_match[0]
             if token_match["text"]:
@@ -151,10 +157,7 @@ class _Reader:
         try:
             if self._is_json:
                 return str(json.loads(quoted))
-            unescaped = ESCAPE.sub(_unescape, quoted[1:-1].encode())
-            text = unescaped.decode(errors="surrogatepass")
-            # A JSON encoder may have written surrogate pairs. The trip through UTF-16 joins them.
-            return text.encode("utf-16", "surrogatepass").decode("utf-16")
+            return _replace_escapes(quoted[1:-1])
         except (KeyError, ValueError, OverflowError):
             excerpt = quoted[:QUOTED_CHARS_MAX]
             raise self._syntax_error(line, f"invalid escape in {excerpt}") from None
@@ -164,11 +167,20 @@ class _Reader:
         return ValueError(f"line {line}: the rules are not valid {language}: {problem}")
 
 
+def _replace_escapes(escaped: str) -> str:
+    """Replace the escapes in an HCL string. They can denote single bytes, so work on UTF-8."""
+    unescaped = ESCAPE.sub(_unescape, escaped.encode())
+    text = unescaped.decode(errors="surrogatepass")
+    # A JSON encoder may have written surrogate pairs. The round trip through UTF-16 joins them.
+    return text.encode("utf-16", "surrogatepass").decode("utf-16")
+
+
 def _unescape(escape: re.Match[bytes]) -> bytes:
     """Return the bytes for a one-letter, Unicode, hexadecimal or octal escape."""
-    code = escape[1]
+    code = escape[1]  # without the backslash
     if len(code) == 1:
-        return bytes([SIMPLE_ESCAPES[code[0]]])
+        byte = SIMPLE_ESCAPES[ord(code)]
+        return bytes([byte])
     if code.startswith((b"u", b"U")):
         code_point = int(code[1:], base=16)
         return chr(code_point).encode(errors="surrogatepass")

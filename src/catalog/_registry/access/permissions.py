@@ -65,19 +65,22 @@ class Permissions:
         for policy, rules in policies:
             for rule in rules:
                 self._add(Grant(rule, policy))
-        self._prefix_lengths = sorted({len(name) for _, name in self._prefixes}, reverse=True)
+        lengths = {len(prefix) for _, prefix in self._prefixes}
+        self._prefix_lengths = sorted(lengths, reverse=True)
         """The distinct lengths of the prefixes, longest first."""
         self._decision_cache: dict[tuple[str, Access, str], bool] = {}
         """Threads share this cache without a lock, so it cannot be a `BoundedDict`."""
         self._reads_all: dict[str, bool] = {}
 
     def _add(self, grant: Grant) -> None:
-        """Index a rule, unless one for the same names takes precedence."""
+        """Index a rule, unless an earlier rule for the same names takes precedence."""
         rule = grant.rule
+        # A rule for the feature "gpus" covers all names within it, such as "gpus/w1".
         is_whole_feature = rule.resource == "feature" and "/" not in rule.name
-        grants = self._prefixes if rule.prefix or is_whole_feature else self._exact
+        matches_by_prefix = rule.prefix or is_whole_feature
+        grants = self._prefixes if matches_by_prefix else self._exact
         if is_whole_feature and rule.prefix:
-            key = rule.resource, rule.name  # all features whose names begin like this
+            key = rule.resource, rule.name  # without the "/", so that "gp" also matches "gpus/w1"
         else:
             key = _key(rule.resource, rule.name)
         existing = grants.get(key)
@@ -126,18 +129,27 @@ class Permissions:
         # The empty prefix decides for all names that have no rule of their own.
         if self._decide_by_prefix(resource, Access.READ, "").allowed:
             return True
-        grants = (grant for (kind, _), grant in self._grants() if kind == resource)
-        return any(grant.rule.access.includes(Access.READ) for grant in grants)
+        for (rule_resource, _), grant in self._grants():
+            if rule_resource == resource and grant.rule.access.includes(Access.READ):
+                return True
+        return False
 
     def decide(self, resource: str, wanted: Access, name: str = "") -> Decision:
         """Allow or deny an access to one name, or to a resource that has no names."""
         if resource == ANY_WRITE.resource:  # a rule for any resource is enough
-            grants = (grant for _, grant in self._grants() if grant.rule.access.includes(wanted))
-            first_sufficient = next(grants, None)
-            return self._decision_for(resource, wanted, first_sufficient)
+            return self._decision_for(resource, wanted, self._first_grant_of(wanted))
         resource, name = _key(resource, name)
-        grant = self._exact.get((resource, name)) or self._longest_prefix_match(resource, name)
+        grant = self._exact.get((resource, name))
+        if grant is None:
+            grant = self._longest_prefix_match(resource, name)
         return self._decision_for(resource, wanted, grant)
+
+    def _first_grant_of(self, wanted: Access) -> Grant | None:
+        """Return the first rule that allows an access to any resource, or `None` if none does."""
+        for _, grant in self._grants():
+            if grant.rule.access.includes(wanted):
+                return grant
+        return None
 
     def _decision_for(self, resource: str, requested: Access, grant: Grant | None) -> Decision:
         """Decide by the matching rule, or by the default if `grant` is `None`."""
@@ -156,8 +168,8 @@ class Permissions:
         decision = self._decide_by_prefix(resource, wanted, prefix)
         if not decision.allowed:
             return decision
-        for (kind, name), grant in self._grants():
-            is_below = kind == resource and name.startswith(prefix)
+        for (rule_resource, rule_name), grant in self._grants():
+            is_below = rule_resource == resource and rule_name.startswith(prefix)
             if is_below and not grant.rule.access.includes(wanted):
                 return Decision(allowed=False, grant=grant)
         return decision

@@ -73,8 +73,16 @@ def parse_rules(text: str) -> tuple[Rule, ...]:
         settings = read_settings(text)
     except ValueError as error:
         raise RulesError(str(error)) from None
-    _reject_duplicates(setting for setting in settings if setting.name.lower() in UNNAMED)
-    return tuple(rule for setting in settings for rule in _parse_resource_rules(setting))
+    unnamed_settings = [setting for setting in settings if setting.name.lower() in UNNAMED]
+    _reject_duplicates(unnamed_settings)
+    rules: list[Rule] = []
+    for setting in settings:
+        keyword = setting.name.lower()
+        if keyword not in UNNAMED:
+            rules += _parse_named_rules(setting, keyword)
+        elif setting.value:  # `operator = ""` is valid, and is not a rule
+            rules.append(Rule(keyword, _parse_access(setting, keyword)))
+    return tuple(rules)
 
 
 def _reject_duplicates(settings: Iterable[Setting]) -> None:
@@ -88,14 +96,12 @@ def _reject_duplicates(settings: Iterable[Setting]) -> None:
             )
 
 
-def _parse_resource_rules(setting: Setting) -> Iterator[Rule]:
-    """Yield the rules of a top-level setting, such as `key_prefix`: one for each name in it."""
-    keyword = setting.name.lower()
+def _parse_named_rules(setting: Setting, keyword: str) -> Iterator[Rule]:
+    """Yield one rule for each name in a top-level setting such as `key_prefix`.
+
+    `keyword` is the setting's name in lower case.
+    """
     location = f"line {setting.line}"
-    if keyword in UNNAMED:
-        if setting.value:  # `operator = ""` is valid, and is not a rule
-            yield Rule(keyword, _parse_access(setting, keyword))
-        return
     resource = keyword.removesuffix("_prefix")
     is_prefix = keyword.endswith("_prefix")
     if resource not in NAMED:
@@ -104,15 +110,16 @@ def _parse_resource_rules(setting: Setting) -> Iterator[Rule]:
     if isinstance(setting.value, str):
         raise RulesError(f'{location}: write {keyword} "NAME" {{ policy = "read" }}')
     for block in setting.value:
-        access = _parse_access(_policy_setting(block, keyword), keyword)
+        policy = _policy_setting(block, keyword)
+        access = _parse_access(policy, keyword)
         yield Rule(resource, access, block.name, prefix=is_prefix)
 
 
 def _policy_setting(block: Setting, keyword: str) -> Setting:
     """Return the `policy` setting of a block such as `"web" { policy = "read" }`."""
     location = f"line {block.line}: {keyword} {block.name!r}"
-    inner = () if isinstance(block.value, str) else block.value
-    settings = [setting for setting in inner if setting.name.lower() not in IGNORED_SETTINGS]
+    nested = () if isinstance(block.value, str) else block.value  # a string contains no settings
+    settings = [setting for setting in nested if setting.name.lower() not in IGNORED_SETTINGS]
     for setting in settings:
         if setting.name.lower() != "policy":
             raise RulesError(f"{location} has no setting {setting.name!r}, only 'policy'")

@@ -75,17 +75,18 @@ class Identity:
     @property
     def name_and_rules(self) -> tuple[str, tuple[Rule, ...]]:
         """The identity's rules, as `(name, rules)`. The name appears in explanations."""
-        read = Access.READ
-        write = Access.WRITE
         if self.kind == "service":
             rules: tuple[Rule, ...] = (
-                Rule("service", write, self.name),
-                Rule("service", write, f"{self.name}-sidecar-proxy"),
-                Rule("service", read, prefix=True),
-                Rule("node", read, prefix=True),
+                Rule("service", Access.WRITE, self.name),
+                Rule("service", Access.WRITE, f"{self.name}-sidecar-proxy"),
+                Rule("service", Access.READ, prefix=True),
+                Rule("node", Access.READ, prefix=True),
             )
         else:
-            rules = (Rule("node", write, self.name), Rule("service", read, prefix=True))
+            rules = (
+                Rule("node", Access.WRITE, self.name),
+                Rule("service", Access.READ, prefix=True),
+            )
         return f"{self.kind} identity {self.name}", rules
 
     @property
@@ -122,7 +123,8 @@ def _policy_from_rules(
     id: str, name: str, rules: tuple[Rule, ...], datacenters: tuple[str, ...]
 ) -> Policy:
     """Return a policy with these rules, and with a text that is generated from them."""
-    # The constructor would reject the ID and the name of an identity's policy.
+    # The constructor would reject the ID and the name of an identity's policy, so validate a
+    # template with placeholders, then replace them without validation.
     template = Policy(MANAGEMENT_ID, "template", rules=rules)
     text = "\n".join(map(str, rules))
     return evolve_unchecked(template, id=id, name=name, text=text, datacenters=datacenters)
@@ -220,7 +222,7 @@ class ResolvedToken:
     roles: tuple[AccessRole, ...] = ()
 
     def visible_to(self, caller: Caller) -> ResolvedToken:
-        """See `Caller.visible`."""
+        """Return a copy whose secret is hidden, unless the caller may see it."""
         return evolve_unchecked(self, token=self.token.visible_to(caller))
 
 
