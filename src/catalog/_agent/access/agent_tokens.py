@@ -109,13 +109,18 @@ class AgentTokens:
             raise AccessDisabled(DISABLED)
         AccessConfig(agent=secret)  # raises if the secret would be invalid as a setting
         self._saved_tokens[purpose.value] = secret
+        await self._save()
+
+    async def _save(self) -> None:
+        """Write the tokens to their file, or log a warning if the agent has no data directory."""
         if self._file.directory is None:
             text = "this agent has no data_dir: its tokens are lost when it stops"
             log_event(WARNING, "tokens_not_saved", text)
             return
         try:
-            async with self._save_lock:  # or an older set of tokens could replace a newer one
-                await trio.to_thread.run_sync(self._file.save, dict(self._saved_tokens))
+            async with self._save_lock:  # keeps an older snapshot from overwriting a newer one
+                snapshot = dict(self._saved_tokens)
+                await trio.to_thread.run_sync(self._file.save, snapshot)
         except OSError as error:
             raise QuorumError(
                 f"{self._file} cannot be written: {error}. The token is in use until this agent "

@@ -40,7 +40,7 @@ class AuditFileHandler(RotatingFileHandler):
         path = Path(self.baseFilename)
         if not path.exists():
             path.touch(OWNER_ONLY)
-        elif _is_world_readable_file(path):  # as 0.9 created it
+        elif _is_world_readable_file(path):  # version 0.9 created such files
             with suppress(PermissionError):  # it belongs to another account
                 path.chmod(OWNER_ONLY)
         return super()._open()
@@ -50,12 +50,21 @@ class AuditFileHandler(RotatingFileHandler):
         self._error = None
         super().emit(record)  # calls `handleError` instead of raising
         if self._error is None:
-            if self._outage.ended():
-                text = "the audit log %(file)s is written again; lines are missing"
-                log_event(WARNING, "audit_goes_on", text, file=self.baseFilename)
-        elif self._outage.failed(self._error, record.created):
-            text = "the audit log cannot be written (%(error)s); requests go on"
-            log_event(ERROR, "audit_failed", text, error=self._error)
+            self._report_success()
+        else:
+            self._report_failure(self._error, record.created)
+
+    def _report_success(self) -> None:
+        should_log = self._outage.ended()
+        if should_log:
+            text = "the audit log %(file)s is writable again, but some lines were lost"
+            log_event(WARNING, "audit_goes_on", text, file=self.baseFilename)
+
+    def _report_failure(self, error: str, now: float) -> None:
+        should_log = self._outage.failed(error, now)
+        if should_log:
+            text = "the audit log cannot be written (%(error)s); requests are still served"
+            log_event(ERROR, "audit_failed", text, error=error)
 
     def handleError(self, _record: logging.LogRecord) -> None:  # noqa: N802
         """Note a failure; `logging` calls this in an `except` clause."""
@@ -79,13 +88,13 @@ def open_audit(config: AccessConfig) -> Iterator[Audit]:
         yield Audit()
         return
     try:
-        files = AuditFileHandler(
+        handler = AuditFileHandler(
             path, bytes_max=config.audit_log_bytes_max, files_max=config.audit_log_files_max
         )
     except OSError as error:
         raise StartError(f"the audit log {path} cannot be written: {error.strerror}") from error
     queue: Queue[logging.LogRecord] = Queue(LINES_MAX)
-    listener = QueueListener(queue, files)
+    listener = QueueListener(queue, handler)
     listener.start()
     try:
         yield Audit(queue)
@@ -93,4 +102,4 @@ def open_audit(config: AccessConfig) -> Iterator[Audit]:
         queue.join()  # `stop` needs room in the queue
         listener.stop()
         with suppress(OSError):  # `AuditFileHandler` has reported it
-            files.close()
+            handler.close()

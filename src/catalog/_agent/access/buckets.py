@@ -56,16 +56,18 @@ class Comparer:
 
     def digests(self, registry: BaseRegistry) -> Digests:
         """Return the digests of a secondary's copy."""
-        return self._digests_of(_split(registry))
+        return self._digests_of(_rows_by_bucket(registry))
 
     def difference(self, registry: BaseRegistry, theirs: Digests) -> Reply[Difference]:
         """Return the primary's rows in the buckets that do not match a secondary's digests."""
-        by_bucket = _split(registry)
+        by_bucket = _rows_by_bucket(registry)
         ours = self._digests_of(by_bucket)
-        buckets = sorted(
-            bucket for bucket in {*ours, *theirs} if ours.get(bucket) != theirs.get(bucket)
+        all_buckets = {*ours, *theirs}
+        differing = sorted(
+            bucket for bucket in all_buckets if ours.get(bucket) != theirs.get(bucket)
         )
-        difference = Difference(tuple(buckets), _join(by_bucket, buckets))
+        rows = _combine_buckets(by_bucket, differing)
+        difference = Difference(tuple(differing), rows)
         return Reply(difference, last_change(registry).index)
 
     def _digests_of(self, by_bucket: Mapping[Bucket, Rows]) -> Digests:
@@ -88,15 +90,16 @@ def last_change(_registry: BaseRegistry) -> Reply[None]:
 
 def rows_in(registry: BaseRegistry, buckets: Iterable[Bucket]) -> AccessRows:
     """Return the replicated tokens, policies and roles in these buckets, without secrets."""
-    return _join(_split(registry), buckets)
+    return _combine_buckets(_rows_by_bucket(registry), buckets)
 
 
-def _split(registry: BaseRegistry) -> dict[Bucket, Rows]:
+def _rows_by_bucket(registry: BaseRegistry) -> dict[Bucket, Rows]:
     """Return the replicated rows by bucket, in key order."""
     part = registry.tokens
     by_bucket = defaultdict[Bucket, Rows](dict)
+    all_tokens = part.token_rows.scan()
     tables: dict[str, Rows] = {
-        "tokens": {key: token for key, token in part.token_rows.scan().items() if not token.local},
+        "tokens": {key: token for key, token in all_tokens.items() if not token.local},
         "policies": part.policy_rows.scan(),
         "roles": part.role_rows.scan(),
     }
@@ -107,11 +110,12 @@ def _split(registry: BaseRegistry) -> dict[Bucket, Rows]:
     return by_bucket
 
 
-def _join(by_bucket: Mapping[Bucket, Rows], buckets: Iterable[Bucket]) -> AccessRows:
+def _combine_buckets(by_bucket: Mapping[Bucket, Rows], buckets: Iterable[Bucket]) -> AccessRows:
     """Return the rows of some buckets, without secrets."""
     tables = defaultdict[str, Rows](dict)
-    for table, number in buckets:
-        tables[table] |= by_bucket.get((table, number), {})
+    for bucket in buckets:
+        table, _ = bucket
+        tables[table] |= by_bucket.get(bucket, {})
     tokens = {key: evolve_unchecked(row, secret=HIDDEN) for key, row in tables["tokens"].items()}
     return AccessRows(tokens, tables["policies"], tables["roles"])
 
@@ -122,4 +126,5 @@ def _digest_of(rows: Rows) -> bytes:
     field_names = [name for name in fields_dict(type(first_row)) if name != "secret"]
     values_of = attrgetter(*field_names)
     content = [(key, values_of(row)) for key, row in rows.items()]
-    return blake2b(ascii(content).encode(), digest_size=DIGEST_BYTES).digest()
+    encoded = ascii(content).encode()
+    return blake2b(encoded, digest_size=DIGEST_BYTES).digest()

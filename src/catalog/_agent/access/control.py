@@ -66,7 +66,8 @@ class AccessControl:
         self._authorizer = authorizer
         self._servers = servers
         registry_type: Any = servers.registry_type
-        self._has_own_check = registry_type._allows is not BaseRegistry._allows  # noqa: SLF001 - hidden from clients
+        # `_allows` is private only to hide it from clients; applications may override it.
+        self._overrides_allows = registry_type._allows is not BaseRegistry._allows  # noqa: SLF001
 
         self.enforcement: EnforcementFollower = EnforcementFollower(membership, servers, random)
         self.tokens: AgentTokens = AgentTokens(config.acl, config.data_dir, server=config.server)
@@ -75,8 +76,7 @@ class AccessControl:
         self._token_cache = KnownTokens(
             servers, nursery, self._saved_tokens, authorizer.has_expired
         )
-        rules = Rule("agent", WRITE, config.name), Rule("node", READ, prefix=True)
-        self._recovery_bearer = Bearer("agent-recovery", (("agent recovery", rules),))
+        self._recovery_bearer = _recovery_bearer(config.name)
 
         self._in_flight: dict[trio.CancelScope, tuple[AgentCall, Callable[[], list[Need]]]] = {}
         self.enforcement.on_change.append(self._restart_reads)
@@ -127,11 +127,15 @@ class AccessControl:
         await self.enforcement.wait_needed()
         while True:
             if self.enforcement.value.enabled and self.enforcement.gossip_services:
-                distinct_secrets = dict.fromkeys((self.tokens.dns, self.tokens.default))
-                for secret in distinct_secrets:
-                    with suppress(QuorumError):
-                        await self._token_cache.find(secret)
+                await self._cache_dns_and_default_tokens()
             await trio.sleep(PREFETCH_INTERVAL_SECONDS)
+
+    async def _cache_dns_and_default_tokens(self) -> None:
+        """Resolve both tokens, ignoring errors. They are often the same, so drop a duplicate."""
+        distinct_secrets = dict.fromkeys((self.tokens.dns, self.tokens.default))
+        for secret in distinct_secrets:
+            with suppress(QuorumError):
+                await self._token_cache.find(secret)
 
     async def caller(self, token: str) -> Caller:
         """Return a caller with the permissions of a token, or with all if access control is off.
@@ -161,7 +165,7 @@ class AccessControl:
         `_allows`, which may read a clock.
         """
         is_logged = self._authorizer.is_audited or self.enforcement.value.report_only
-        must_check_each_call = is_logged or self._has_own_check or self.enforcement.is_in_doubt
+        must_check_each_call = is_logged or self._overrides_allows or self.enforcement.is_in_doubt
         return not must_check_each_call
 
     def reuse_key(self, token: str) -> Hashable | None:
@@ -231,13 +235,13 @@ class AccessControl:
         is_interruptible = not (_is_write(call, required) or self._report_only)
         if is_interruptible:
             result = await self._while_permitted(caller, bearer, required, run)
-            await self._check_again(request, caller, required)
+            await self._recheck_permissions(request, caller, required)
         else:
             result = await run(caller)
         visible: T = caller.visible(result)
         return visible
 
-    async def _check_again(
+    async def _recheck_permissions(
         self, request: Request, caller: CheckedCaller, required: list[Need]
     ) -> None:
         """Update the caller's permissions after a read; raise `Denied` if it has lost one."""
@@ -271,14 +275,17 @@ class AccessControl:
             if caller.missing(required):
                 scope.cancel()
 
-        lifetime = inf
-        if bearer.expires is not None:
-            lifetime = max(0.0, bearer.expires - self._authorizer.wall_clock())
-        scope = trio.move_on_after(lifetime)
+        scope = trio.move_on_after(self._seconds_until_expiry(bearer))
         with scope, self._token_cache.listening(caller.token, on_access_change):
             return await run(caller)
-        caller.require(*required)  # raises if the read was cancelled for a lost permission
+        # The read was cancelled: either the token lost a permission, or it is no longer valid.
+        caller.require(*required)
         raise TokenNotFound(NO_TOKEN)
+
+    def _seconds_until_expiry(self, bearer: Bearer) -> float:
+        if bearer.expires is None:
+            return inf
+        return max(0.0, bearer.expires - self._authorizer.wall_clock())
 
     async def _is_enabled_for(self, secret: str) -> bool:
         """Return whether to check a call's token; raise `Unavailable` if the mode is unknown."""
@@ -307,7 +314,7 @@ class AccessControl:
             if not self._report_only:
                 raise
             bearer = await self._token_cache.find(ANONYMOUS_SECRET)
-        except AccessDisabled:  # it may have been turned off during this call
+        except AccessDisabled:  # access control may have been turned off during this call
             if await self.enforcement.is_enabled_now():
                 raise
             bearer = UNCHECKED
@@ -325,6 +332,14 @@ class AccessControl:
         caller.token = secret
         caller.agent = self._name
         return caller
+
+
+def _recovery_bearer(agent_name: str) -> Bearer:
+    """Return the bearer of an agent's recovery token, which manages the agent and reads nodes."""
+    manage_agent = Rule("agent", WRITE, agent_name)
+    read_all_nodes = Rule("node", READ, prefix=True)
+    policy = "agent recovery", (manage_agent, read_all_nodes)
+    return Bearer("agent-recovery", (policy,))
 
 
 def _is_write(call: AgentCall, required: list[Need]) -> bool:

@@ -22,6 +22,7 @@ import trio
 from attrs import evolve, frozen
 
 import rumor
+from catalog._agent.access.known_tokens import ANONYMOUS_SECRET
 from catalog._calls.servers import Servers, has_caught_up
 from catalog._cluster.config.access import AccessConfig
 from catalog._cluster.config.saved_files import SavedFile
@@ -52,17 +53,16 @@ class EnforcementFollower:
         self._gossip = membership.gossip
         self._agents = membership.agents
         self._random = random
-        self.servers: Servers = servers.with_token("")
+        self.servers: Servers = servers.with_token(ANONYMOUS_SECRET)
         self.on_change: list[Callable[[], None]] = []
 
         self.configured: Enforcement = configured_enforcement(config.acl, config.datacenter)
         """The mode in the settings. It applies only if the cluster has never had access control."""
         self.gossip_services: tuple[str, ...] = config.acl.gossip_services
         """This agent's setting, or else the servers'."""
-        self._file = SavedFile(config.data_dir, FILE, Enforcement, "move it aside")
-        self._gossip_file = SavedFile(
-            config.data_dir, GOSSIP_FILE, _SavedGossipServices, "move it aside"
-        )
+        remedy = "move it aside"
+        self._file = SavedFile(config.data_dir, FILE, Enforcement, remedy)
+        self._gossip_file = SavedFile(config.data_dir, GOSSIP_FILE, _SavedGossipServices, remedy)
         self._saved_value: Enforcement | None = None
         if not config.serverless:
             self._load_files()
@@ -120,9 +120,9 @@ class EnforcementFollower:
             await self._advertise()
 
     async def is_enabled_now(self) -> bool:
-        """Ask the leader whether access control is on; the watch may not have heard yet."""
+        """Ask the leader whether access control is on, since the watched value may lag behind."""
         try:
-            await self.servers.read(Tokens.resolve)
+            await self.servers.read(Tokens.resolve)  # only the error matters
         except AccessDisabled:
             return False
         return True
@@ -163,15 +163,19 @@ class EnforcementFollower:
 
         Call this before adopting the mode, or all gossip services would be hidden for a moment.
         """
-        if mode.enabled and not self.gossip_services:
-            with suppress(QuorumError):
-                patterns, _ = await self.servers.read_stale_with_age(Tokens.gossip_services)
-                if not self.gossip_services:  # the watch may have delivered a newer list meanwhile
-                    self._adopt_gossip_services(patterns)
+        needs_list = mode.enabled and not self.gossip_services
+        if not needs_list:
+            return
+        with suppress(QuorumError):
+            patterns, _age = await self.servers.read_stale_with_age(Tokens.gossip_services)
+            if not self.gossip_services:  # the watch may have delivered a newer list meanwhile
+                self._adopt_gossip_services(patterns)
 
     async def _follow_gossip_services(self) -> None:
+        """Adopt and save each new list. While the list stays empty, no file is created."""
         async for patterns in self.servers.watch(Tokens.gossip_services):
-            if patterns or self.gossip_services:  # most clusters need no file
+            stays_empty = not patterns and not self.gossip_services
+            if not stays_empty:
                 self._adopt_gossip_services(patterns)
                 await self._gossip_file.try_to_save(_SavedGossipServices(patterns))
 
@@ -215,9 +219,10 @@ class EnforcementFollower:
         self._agents.read()
         me = self._agents.me
         enabled = self.value.enabled
-        if me.alive and me.metadata.access_control != enabled:
+        is_outdated = me.alive and me.metadata.access_control != enabled
+        if is_outdated:
             metadata = evolve(me.metadata, access_control=enabled)
-            # The setting `meta` of a client agent may leave no room for the hint.
+            # A client agent's own `meta` setting may leave no room for this flag.
             with suppress(rumor.AgentClosed, rumor.TooLarge):
                 await self._gossip.set_meta(metadata.to_meta())
 

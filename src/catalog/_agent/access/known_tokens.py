@@ -8,7 +8,7 @@ A server asks its own replica again after each entry, so it never lags behind a 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import AsyncIterator, Callable, Hashable, Iterator
 from contextlib import contextmanager, suppress
 from math import inf
 from pathlib import Path
@@ -91,7 +91,7 @@ class KnownTokens:
             try:
                 bearer = await self._resolve_or_fall_back(secret, fresh=fresh)
             except TokenNotFound:
-                self._save_and_notify(secret, None)
+                self._save_and_notify(secret, None)  # forget the token
                 raise
         self._keep_watching(secret, bearer)
         return bearer
@@ -109,7 +109,7 @@ class KnownTokens:
         """
         watched = self._watched_tokens.get(secret)
         listeners = {} if watched is None else watched.listeners
-        listeners[changed] = None
+        listeners[changed] = None  # the dict serves as an ordered set
         try:
             yield
         finally:
@@ -131,7 +131,9 @@ class KnownTokens:
         """Return a token's bearer from its watch or from the file, however old it is."""
         if (watched := self._watched_tokens.get(secret)) is not None:
             return watched.bearer
-        return None if self._saved_tokens is None else self._saved_tokens.get(secret)
+        if self._saved_tokens is not None:
+            return self._saved_tokens.get(secret)
+        return None
 
     def _cached_at_version(self, version: Hashable, watched: _WatchedToken) -> Bearer | None:
         """Return the replica's last answer, if it would give the same one at this version."""
@@ -149,7 +151,8 @@ class KnownTokens:
         last_known = self._last_known(secret)
         if last_known is None:
             return await self._resolve(secret, fresh=fresh)
-        if trio.current_time() >= self._backoff_until:
+        is_backing_off = trio.current_time() < self._backoff_until
+        if not is_backing_off:
             with trio.move_on_after(RESOLVE_SECONDS), suppress(Unavailable):
                 return await self._resolve(secret, fresh=fresh)
             self._backoff_until = trio.current_time() + BACKOFF_SECONDS
@@ -165,13 +168,17 @@ class KnownTokens:
         servers = self._servers.with_token(secret)
         if fresh:
             return await servers.read(Tokens.resolve)
+
         version = self._local_version()
         watched = self._watched_tokens.get(secret)
         bearer, age = await servers.read_stale_with_age(Tokens.resolve)
-        is_same_version = version is not None and version == self._local_version()
-        if watched is not None and has_caught_up(age) and is_same_version:
+        is_replica_unchanged = version is not None and version == self._local_version()
+        is_cacheable = is_replica_unchanged and has_caught_up(age)
+        if watched is not None and is_cacheable:
             watched.resolved = version, bearer
-        is_anonymous_at_server = self._is_server and not secret  # that token cannot be deleted
+
+        # The anonymous token cannot be revoked, so a server may trust even an outdated replica.
+        is_anonymous_at_server = self._is_server and secret == ANONYMOUS_SECRET
         if has_caught_up(age) or is_anonymous_at_server:
             return bearer
         return await servers.read(Tokens.resolve)
@@ -191,18 +198,25 @@ class KnownTokens:
 
     async def _watch(self, secret: str, watched: _WatchedToken) -> None:
         """Follow a token's changes until it is idle, evicted or deleted, or the watch fails."""
-        results = self._servers.with_token(secret).watch(Tokens.resolve)
+        bearers = self._servers.with_token(secret).watch(Tokens.resolve)
         # If the watch fails, the next use of the token starts a new one.
         with watched.scope, suppress(QuorumError):
-            try:
-                while watched.is_in_use:
-                    with trio.move_on_after(IDLE_SECONDS):
-                        watched.bearer = await anext(results)
-                        self._save_and_notify(secret, watched.bearer)
-            except TokenNotFound:
-                self._save_and_notify(secret, None)
-        if self._watched_tokens.get(secret) is watched:
+            await self._apply_changes(secret, watched, bearers)
+        is_still_cached = self._watched_tokens.get(secret) is watched
+        if is_still_cached:
             del self._watched_tokens[secret]
+
+    async def _apply_changes(
+        self, secret: str, watched: _WatchedToken, bearers: AsyncIterator[Bearer]
+    ) -> None:
+        """Record each new bearer of a token, until the token is idle or deleted."""
+        try:
+            while watched.is_in_use:
+                with trio.move_on_after(IDLE_SECONDS):  # then check again whether it is in use
+                    watched.bearer = await anext(bearers)
+                    self._save_and_notify(secret, watched.bearer)
+        except TokenNotFound:
+            self._save_and_notify(secret, None)  # forget the token
 
     def _save_and_notify(self, secret: str, bearer: Bearer | None) -> None:
         """Save a token's new bearer, and notify its listeners.
@@ -246,7 +260,7 @@ class SavedTokens:
             self._bearers.put(key, bearer)
 
     async def run(self) -> None:
-        """Write the changes until cancelled."""
+        """Save the tokens after each change, until cancelled. Without a directory, do nothing."""
         directory = self._file.directory
         if directory is None:
             return

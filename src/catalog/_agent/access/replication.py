@@ -8,7 +8,7 @@ that cluster has all of them, or when an operator calls `Tokens.accept_primary`.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from logging import WARNING
 from typing import Final, NoReturn
 
@@ -80,14 +80,16 @@ class Replication:
         after = None  # the primary's index at the last fetch; `None` fetches without waiting
         cluster_id = await primary.cluster_id()
         while True:
-            is_followed = followed_id == cluster_id
-            if is_followed:
+            is_same_cluster = followed_id == cluster_id
+            if is_same_cluster:
                 ours, theirs = await self._fetch_differences(primary, servers, after)
             else:  # our copy came from another cluster, so `_tokens_at_risk` needs all rows
                 ours, theirs = await self._fetch_all(primary, servers, after)
-            previous_id = cluster_id
-            cluster_id = await primary.cluster_id()
-            if previous_id != cluster_id:  # either cluster may have sent these rows
+
+            id_after_fetch = await primary.cluster_id()
+            if id_after_fetch != cluster_id:
+                # The primary was replaced, and either cluster may have sent the rows. Start over.
+                cluster_id = id_after_fetch
                 after = None
                 continue
             at_risk = self._tokens_at_risk(ours, theirs.value, followed_id, cluster_id)
@@ -95,7 +97,7 @@ class Replication:
                 self._report_pause(primary.name, len(at_risk))
             else:
                 await self._replicate(servers, ours, theirs)
-                if not is_followed:
+                if not is_same_cluster:
                     await servers.do(Tokens.note_cluster, PRIMARY_CLUSTER, cluster_id)
             after = theirs.index
 
@@ -125,16 +127,17 @@ class Replication:
         """Return the valid tokens that we would delete by replicating a different cluster.
 
         Our rows came from the cluster `followed_id`, and theirs come from `cluster_id`. No token is
-        at risk if those are the same cluster, or if an operator has accepted any primary.
+        at risk if the two clusters are the same, or if an operator has accepted any primary.
         """
         if followed_id in (cluster_id, ANY_CLUSTER):
             return []
-        if not followed_id and _accessors(ours) & _accessors(theirs):
-            return []  # no ID is recorded yet, but a new cluster would share no token with us
-        missing = [
-            token for key, token in ours.tokens.items() if token and key not in theirs.tokens
-        ]
-        return [token for token in missing if not self._authorizer.has_expired(token.expires)]
+        if not followed_id:  # no ID is recorded yet, so recognize the cluster by its tokens
+            shared_accessors = _accessors(ours) & _accessors(theirs)
+            if shared_accessors:
+                return []
+        only_ours = [token for key, token in ours.tokens.items() if key not in theirs.tokens]
+        has_expired = self._authorizer.has_expired
+        return [token for token in only_ours if token and not has_expired(token.expires)]
 
     async def _replicate(
         self, servers: Servers, ours: AccessRows, theirs: Reply[AccessRows]
@@ -175,8 +178,14 @@ def _diff_batches(ours: AccessRows, theirs: AccessRows) -> Iterator[AccessRows]:
     for table in ("policies", "roles", "tokens"):
         old = getattr(ours, table)
         new = getattr(theirs, table)
-        all_keys = old.keys() | new.keys()
-        changed_keys = sorted(key for key in all_keys if old.get(key) != new.get(key))
+        changed_keys = _changed_keys(old, new)
         for start in range(0, len(changed_keys), ROWS_MAX):
-            rows = {key: new.get(key) for key in changed_keys[start : start + ROWS_MAX]}
+            batch_keys = changed_keys[start : start + ROWS_MAX]
+            rows = {key: new.get(key) for key in batch_keys}
             yield evolve(no_changes, **{table: rows})
+
+
+def _changed_keys(old: Mapping[str, object], new: Mapping[str, object]) -> list[str]:
+    """Return the sorted keys of the rows that were added, changed or deleted."""
+    all_keys = old.keys() | new.keys()
+    return sorted(key for key in all_keys if old.get(key) != new.get(key))

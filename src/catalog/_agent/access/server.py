@@ -64,7 +64,8 @@ class _Expiry(NamedTuple):
     accessor: str
 
 
-_NO_EXPIRY: Final = _Expiry(inf, "")
+_NO_EXPIRY: Final = _Expiry(expires=inf, accessor="")
+"""An expiry that never comes, for when no token has one."""
 
 
 class AccessServer:
@@ -106,12 +107,10 @@ class AccessServer:
         """
         token = self._new_token(secret or str(uuid4()), "Bootstrap Token (Global Management)")
         if primary := await self._primary_datacenter():
-            token = cast("Token", await self._call_primary(primary, AccessServer.bootstrap, secret))
-            await self._enforcement.servers.with_token(token.secret).wait_copied(token.accessor)
-            return token
+            return await self._bootstrap_in_primary(primary, secret)
         leader = await self._other_leader(caller) if forward else None
         if leader is not None:
-            call = call_of(AccessServer.bootstrap, (secret,), {"forward": False})
+            call = call_of(AccessServer.bootstrap, args=(secret,), kwargs={"forward": False})
             return cast("Token", await self._connections.send(leader, call))
         return await self._bootstrap_locally(token)
 
@@ -127,7 +126,7 @@ class AccessServer:
             return ReplicationStatus()
         leader = await self._other_leader(caller) if forward else None
         if leader is not None:  # only the leader replicates
-            call = call_of(AccessServer.replication, (), {"forward": False})
+            call = call_of(AccessServer.replication, args=(), kwargs={"forward": False})
             return cast("ReplicationStatus", await self._connections.send(leader, call))
         return evolve(self._replication.status, source=primary)
 
@@ -163,21 +162,28 @@ class AccessServer:
         try:
             await self._wait_until_acl_needed(tokens, serve)
             async with background_tasks() as nursery:
+                # The set-up needs a leader. Until there is one, serve clients only if that is safe.
                 nursery.start_soon(self._retry, self._serve_if_safe, tokens, serve)
                 await self._retry(self._set_up, tokens)
             self._is_set_up.set()
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._retry, self._record_cluster_id, tokens)
-                nursery.start_soon(self._retry, self._share_gossip_services, tokens)
-                nursery.start_soon(self._retry, self._follow_restores, replica, tokens)
-                nursery.start_soon(self._retry, _serve_after_first_replication, tokens, serve)
-                await repeat_while_leading(
-                    replica.server,
-                    partial(self._run_leader_tasks, tokens),
-                    wait_change=trio.sleep_forever,
-                )
+            await self._run_after_set_up(replica, tokens, serve)
         finally:
             self._servers = None
+
+    async def _run_after_set_up(
+        self,
+        replica: quorum.Replica[Any],
+        tokens: quorum.Replica[Tokens],
+        serve: Callable[[], None],
+    ) -> None:
+        """Run the tasks that need the cluster's mode to be in the log, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._retry, self._record_cluster_id, tokens)
+            nursery.start_soon(self._retry, self._share_gossip_services, tokens)
+            nursery.start_soon(self._retry, self._follow_restores, replica, tokens)
+            nursery.start_soon(self._retry, _serve_after_first_replication, tokens, serve)
+            leader_tasks = partial(self._run_leader_tasks, tokens)
+            await repeat_while_leading(replica.server, leader_tasks, wait_change=trio.sleep_forever)
 
     async def _retry(self, work: Callable[..., Awaitable[None]], *args: object) -> None:
         """Repeat `work(*args)` after each `QuorumError`, until it succeeds or the server stops."""
@@ -222,6 +228,13 @@ class AccessServer:
         accessor = str(uuid4())
         return Token(accessor, secret, description, created=self._authorizer.wall_clock())
 
+    async def _bootstrap_in_primary(self, primary: str, secret: str) -> Token:
+        """Bootstrap the primary data centre, and wait until its token has been replicated here."""
+        token: Token = await self._call_primary(primary, AccessServer.bootstrap, secret)
+        servers = self._enforcement.servers.with_token(token.secret)
+        await servers.wait_copied(token.accessor)
+        return token
+
     async def _bootstrap_locally(self, token: Token) -> Token:
         """Write the bootstrap token through this server, then delete the reset file, if any.
 
@@ -230,11 +243,7 @@ class AccessServer:
         servers = self._require_local_server()
         if not self._enforcement.value.enabled:
             raise AccessDisabled(DISABLED)
-        # Wait until the configured token has been created, because it counts as the bootstrap.
-        with trio.move_on_after(self._config.timeout):
-            await self._is_set_up.wait()
-        if not self._is_set_up.is_set():
-            raise NoLeader("this server is still turning on access control: try again")
+        await self._wait_until_set_up()  # a configured management token counts as the bootstrap
         reset_index = await self._read_reset_file()
         try:
             # Check with a read first, so that a refusal adds nothing to the Raft log.
@@ -248,6 +257,13 @@ class AccessServer:
         text = "access control was bootstrapped from %(source)s: token %(accessor)s"
         log_event(WARNING, "acl_bootstrapped", text, source=source, accessor=token.accessor)
         return created
+
+    async def _wait_until_set_up(self) -> None:
+        """Wait for `_set_up` to finish; raise `NoLeader` if it takes longer than a call may."""
+        with trio.move_on_after(self._config.timeout):
+            await self._is_set_up.wait()
+        if not self._is_set_up.is_set():
+            raise NoLeader("this server is still turning on access control: try again")
 
     @property
     def _reset_file(self) -> Path | None:
@@ -265,20 +281,25 @@ class AccessServer:
     async def _wait_until_acl_needed(
         self, tokens: quorum.Replica[Tokens], serve: Callable[[], None]
     ) -> None:
-        """Wait for any sign that the cluster has access control. Without one, call `serve`."""
+        """Wait for any sign that the cluster has access control, which may never come.
+
+        If there is no such sign at first, call `serve`, so that clients are served during the wait.
+        """
         enforcement = self._enforcement
 
-        async def check_replica(query: Callable[..., Awaitable[bool]]) -> None:
-            if await query(_has_acl_mode):  # after a restore, no agent may know of it yet
+        async def look_for_stored_mode(read: Callable[..., Awaitable[bool]]) -> None:
+            # After a restore, the replica may have a mode that no agent knows of yet.
+            if await read(_has_acl_mode):
                 enforcement.note_stored_mode()
 
         with trio.move_on_after(self._config.raft.election_timeout), suppress(QuorumError):
-            await check_replica(tokens.read_stale)
+            await look_for_stored_mode(tokens.read_stale)
         may_have_acl = enforcement.value.enabled or enforcement.is_in_doubt
         if not may_have_acl:
             serve()
         async with background_tasks() as nursery:
-            nursery.start_soon(self._retry, check_replica, tokens.read)
+            # The stale read may have missed a mode, so repeat it as a linearizable read.
+            nursery.start_soon(self._retry, look_for_stored_mode, tokens.read)
             await enforcement.wait_needed()
 
     async def _serve_if_safe(
@@ -309,7 +330,8 @@ class AccessServer:
         mode = mode_of(target, self._config.datacenter)
         has_changed = target != current or mode != stored
         if target.enabled and has_changed:
-            initial_token = None if mode.primary else self._initial_token()
+            is_secondary = bool(mode.primary)  # then all tokens come from the primary
+            initial_token = None if is_secondary else self._initial_token()
             await tokens.do(Tokens.set_mode, mode, initial_token)
             text = "this server's settings have set access control to %(mode)s"
             log_event(INFO, "acl_set_up", text, mode=str(target))
@@ -328,9 +350,10 @@ class AccessServer:
         return current
 
     def _with_configured_primary(self, mode: Enforcement) -> Enforcement:
-        """Let the settings correct the primary's name while no token has been replicated.
+        """Return the mode with the primary data centre that the settings name, if they name one.
 
-        With a wrong name, no management token would ever arrive with which to correct it.
+        This lets an operator fix a wrong name before the first replication. No command could fix
+        it, because no management token would ever arrive.
         """
         primary = self._config.acl.primary_datacenter
         if not primary:
@@ -347,7 +370,10 @@ class AccessServer:
             await self._require_local_server().do(Tokens.note_cluster, OWN_CLUSTER, cluster_id)
 
     async def _share_gossip_services(self, tokens: quorum.Replica[Tokens]) -> None:
-        """Replicate `acl.gossip_services`. The last server to start wins, which rolls out edits."""
+        """Write this server's `acl.gossip_services` to the log, if the stored list differs.
+
+        The last server to start wins, so a rolling restart applies an edited setting.
+        """
         acl = self._config.acl
         if not acl.enabled:
             return
@@ -360,8 +386,9 @@ class AccessServer:
     ) -> None:
         """Create the configured management token again whenever a restored backup lacks it."""
         indexes: quorum.Replica[Indexes] = replica.part(lambda registry: registry.indexes)
-        # Each restore changes this row.
-        async for _ in indexes.watch(lambda part: part.floors.get(RECOVERY)):
+        # Each restore changes this row, and so wakes the watch.
+        restores = indexes.watch(lambda part: part.floors.get(RECOVERY))
+        async for _ in restores:
             await self._create_initial_token(tokens)
 
     def _initial_token(self) -> Token | None:
@@ -407,33 +434,38 @@ class AccessServer:
         )
 
     async def _call_primary(self, name: str, method: Callable[..., Any], *args: object) -> Any:
-        return await self._call_datacenter(call_of(method, args, {}, datacenter=name))
+        call = call_of(method, args, kwargs={}, datacenter=name)
+        return await self._call_datacenter(call)
 
     async def _fetch_cluster_id(self, datacenter: str) -> str:
-        """Return the part of a data centre's cluster ID that a recovery keeps."""
+        """Return a data centre's cluster ID without its recovery index; empty if it is unknown."""
         info: AgentInfo = await self._call_primary(datacenter, AgentStatus.info)
-        cluster_id = info.epoch or ""  # the agent may not know the ID yet
+        cluster_id = info.epoch or ""
         original_id, _ = split_id(cluster_id)
         return original_id
 
     async def _delete_expired(self, tokens: quorum.Replica[Tokens]) -> None:
         """Delete each token when it expires, until cancelled."""
         expiries = tokens.watch(_first_to_expire)
-        first = _NO_EXPIRY
+        next_expiry = _NO_EXPIRY
         while True:
-            seconds_left = max(0.0, first.expires - self._authorizer.wall_clock())
+            # Wait for the next expiry, or until the watch reports a different one.
+            seconds_left = max(0.0, next_expiry.expires - self._authorizer.wall_clock())
             with trio.move_on_after(seconds_left):
-                first = await anext(expiries)
-            if self._authorizer.has_expired(first.expires):
-                with suppress(Refused):  # it has just been deleted
-                    await tokens.do(Tokens.delete_token, first.accessor)
-                first = _NO_EXPIRY
+                next_expiry = await anext(expiries)
+            if self._authorizer.has_expired(next_expiry.expires):
+                with suppress(Refused):  # someone else has just deleted the token
+                    await tokens.do(Tokens.delete_token, next_expiry.accessor)
+                next_expiry = _NO_EXPIRY
 
 
 async def _serve_after_first_replication(
     tokens: quorum.Replica[Tokens], serve: Callable[[], None]
 ) -> None:
-    """Give a new secondary data centre a moment to copy the tokens, or it would reject them all."""
+    """Call `serve`, but in a new secondary data centre first wait briefly for the tokens.
+
+    Until they have been replicated, the server would reject every token.
+    """
     with trio.move_on_after(FIRST_REPLICATION_SECONDS):
         async for is_waiting in tokens.watch(_awaits_first_replication):
             if not is_waiting:
