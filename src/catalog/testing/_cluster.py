@@ -57,6 +57,10 @@ RAFT: Final = quorum.Config(
     tuning=evolve(quorum.Config().tuning, snapshot_entries=40),
 )
 """Snapshots are so frequent that a server that was away restores one."""
+CLIENT_NAME: Final = ""
+"""A client has no node name, so no partition includes it."""
+ANY_CLUSTER_NAME: Final = ""
+"""The cluster name in the handshake of a caller that accepts any cluster."""
 
 Configure: TypeAlias = Callable[[AgentConfig], AgentConfig]
 MakeRegistry: TypeAlias = Callable[[], BaseRegistry]
@@ -128,7 +132,7 @@ class Cluster:
 
         """
         self.start_soon(name, registry)
-        problem = f"{name} has not joined the others, or has left again,"
+        problem = f"{name} is not a member of the cluster"
         await _wait_until(lambda: name in self.nodes, problem)
         return self.nodes[name]
 
@@ -148,7 +152,8 @@ class Cluster:
     async def crash(self, name: str) -> None:
         """Stop a node without notifying the others. Only a server's data survives.
 
-        Before a server crashes, `compare` is called, because its findings would be lost.
+        Before a server crashes, this calls `compare`, because the server would forget any
+        divergence that it has detected.
         """
         machine = self._machines[name]
         if machine.scope is None:
@@ -176,8 +181,8 @@ class Cluster:
         registry_type = type(self._registry())
         random = Random(self._random.getrandbits(64))
         async with background_tasks() as nursery:
-            # A client has no node name and no cluster name, so no partition includes it.
-            connections = self._network.connections("", Handshake("", ""), nursery)
+            handshake = Handshake(cluster=ANY_CLUSTER_NAME, name=CLIENT_NAME)
+            connections = self._network.connections(CLIENT_NAME, handshake, nursery)
             agent = RemoteAgent(
                 connections,
                 addresses,
@@ -228,8 +233,9 @@ class Cluster:
 
     def _have_all_applied(self) -> bool:
         """Return whether all running servers take part in Raft, and have applied every entry."""
-        expected = [agent for agent in self.nodes.values() if agent.node.config.server]
-        if len(self.servers) < len(expected):
+        server_agents = [agent for agent in self.nodes.values() if agent.node.config.server]
+        have_all_joined_raft = len(self.servers) >= len(server_agents)
+        if not have_all_joined_raft:
             return False
         last_index = max(server.raft.statistics().last_index for server in self.servers)
         return all(server.raft.applied_index == last_index for server in self.servers)
@@ -240,18 +246,25 @@ class Cluster:
         The servers get a few seconds to compare their states themselves. If they do not, the most
         advanced replicas are compared directly.
         """
-        goal = max((server.raft.applied_index for server in self.servers), default=0)
+        index = max((server.raft.applied_index for server in self.servers), default=0)
         with trio.move_on_after(COMPARISON_SECONDS):
             while len(self.servers) > 1:
                 self.compare()
-                if all(server.raft.statistics().compared >= goal for server in self.servers):
+                if self._have_all_compared(index):
                     return
                 await trio.sleep(POLL_SECONDS)
-        # Without a quorum, the servers cannot compare their states.
-        replicas = [server.replica for server in self.servers if server.raft.applied_index == goal]
+        self._compare_digests(index)  # without a quorum, the servers cannot compare their states
+
+    def _have_all_compared(self, index: int) -> bool:
+        """Return whether all running servers have compared their states at `index` or later."""
+        return all(server.raft.statistics().compared >= index for server in self.servers)
+
+    def _compare_digests(self, index: int) -> None:
+        """Raise `AssertionError` if the replicas whose last applied entry is `index` differ."""
+        replicas = [server.replica for server in self.servers if server.raft.applied_index == index]
         digests = {replica._session.machine.state_digest() for replica in replicas}  # noqa: SLF001
         if len(digests) > 1:
-            raise AssertionError(f"the servers have different states at entry {goal}")
+            raise AssertionError(f"the servers have different states at entry {index}")
 
     def compare(self) -> None:
         """Raise `AssertionError` if the servers have detected divergence."""
@@ -266,24 +279,30 @@ class Cluster:
         """Create the address, the settings and the disk of a new node."""
         is_seed = name in self._seeds
         address = self._seeds[name] if is_seed else self._network.add(name)
-        bootstrap_expect = len(self._seeds) if is_seed else 0
-        config = AgentConfig(
+        config = self._configure(self._default_config(name, address))
+        if config.server:  # behave like a real server, which has a `data_dir`
+            gossip = evolve(config.gossip, crash_detection=False)
+            config = evolve(config, gossip=gossip)
+        disk = _Disk(directory=None, state=BootstrapState(name, config.cluster))
+        self._machines[name] = _Machine(config, address, disk, self._registry)
+
+    def _default_config(self, name: str, address: Address) -> AgentConfig:
+        """Return a new node's settings, before the test's `configure` function changes them."""
+        bootstrap_expect = len(self._seeds) if name in self._seeds else 0
+        node_id = UUID(int=self._random.getrandbits(128), version=4)
+        other_seeds = [format_address(seed) for seed in self._seeds.values() if seed != address]
+        return AgentConfig(
             name,
             server=name.startswith("s"),
             bootstrap_expect=bootstrap_expect,
-            node_id=str(UUID(int=self._random.getrandbits(128), version=4)),
+            node_id=str(node_id),
             bind=format_address(address),
-            join=[format_address(seed) for seed in self._seeds.values() if seed != address],
+            join=other_seeds,
             retry_join=3600.0,
             gossip=rumor.Config.local(),
             raft=RAFT,
             autopilot=AutopilotConfig(interval=2.0),
         )
-        config = self._configure(config)
-        if config.server:  # behave like a real server, which has a `data_dir`
-            config = evolve(config, gossip=evolve(config.gossip, crash_detection=False))
-        disk = _Disk(None, BootstrapState(name, config.cluster))
-        self._machines[name] = _Machine(config, address, disk, self._registry)
 
     async def _run(self, machine: _Machine, scope: trio.CancelScope) -> None:
         """Run a node until it crashes or leaves the cluster."""
@@ -347,7 +366,8 @@ async def open_cluster(
 
     """
     voters = [f"s{number + 1}" for number in range(servers)]
-    names = [*voters, *(f"c{number + 1}" for number in range(clients))]
+    client_names = [f"c{number + 1}" for number in range(clients)]
+    options = NodeOptions(on_leader=[for_node(work) for work in on_leader], check=1)
     is_virtual = isinstance(trio.lowlevel.current_clock(), trio.testing.MockClock)
     thread_context = without_threads() if is_virtual else nullcontext()
     with thread_context, _raising_logged_faults():
@@ -359,19 +379,25 @@ async def open_cluster(
                 random=Random(seed),
                 configure=configure,
                 application=application,
-                options=NodeOptions(on_leader=[for_node(task) for task in on_leader], check=1),
+                options=options,
             )
-            for name in names:
-                cluster.start_soon(name)
-            for name in names:
-                await cluster.start(name)
-            await _wait_until(lambda: len(cluster.servers) == servers, "the cluster has not formed")
-            await cluster.leader()
+            await _form_cluster(cluster, voters, client_names)
             yield cluster
             await cluster.wait_compared()
             # Crash the servers, because a leader that stops cleanly would wait for a successor.
             for server in cluster.servers:
                 simulate_crash(server.raft)
+
+
+async def _form_cluster(cluster: Cluster, voters: list[str], clients: list[str]) -> None:
+    """Start the nodes concurrently, and wait until all have joined and there is a leader."""
+    names = [*voters, *clients]
+    for name in names:
+        cluster.start_soon(name)
+    for name in names:
+        await cluster.start(name)
+    await _wait_until(lambda: len(cluster.servers) == len(voters), "the cluster has not formed")
+    await cluster.leader()
 
 
 async def _wait_until(condition: Callable[[], bool], problem: str) -> None:

@@ -103,24 +103,34 @@ def simulate(
             configure=configure,
             application=work,
         ) as cluster:
-            names = sorted(cluster.nodes)
-            target = _Target(cluster, run)
-            await inject_faults(run, target, names, seconds=seconds, interval=FAULT_SECONDS)
-            for name in names:
-                await cluster.start(name)
-            calm_until = trio.current_time() + CALM_SECONDS
-            await run.finish(grace_seconds=FINISH_SECONDS)
-            await trio.sleep_until(calm_until)
-            await cluster.settle()
+            await _disturb_and_recover(cluster, run, fault_seconds=seconds)
             if outcome is not None:
-                leader = await cluster.leader()
-                if error := await run_check(outcome, leader):
-                    run.fail(f"Outcome: {describe(error)}", error)
+                await _check_outcome(cluster, run, outcome)
 
     counts = run_seeds(play, seeds, expected=EXPECTED)
     succeeded_anywhere = {name for names in succeeded for name in names}
     _require_tested_commands(registry, succeeded_anywhere)
     return counts
+
+
+async def _disturb_and_recover(cluster: Cluster, run: Run, *, fault_seconds: float) -> None:
+    """Inject faults, then restart all nodes, finish the workloads, and let the cluster settle."""
+    names = sorted(cluster.nodes)
+    target = _Target(cluster, run)
+    await inject_faults(run, target, names, seconds=fault_seconds, interval=FAULT_SECONDS)
+    for name in names:
+        await cluster.start(name)
+    calm_until = trio.current_time() + CALM_SECONDS
+    await run.finish(grace_seconds=FINISH_SECONDS)
+    await trio.sleep_until(calm_until)
+    await cluster.settle()
+
+
+async def _check_outcome(cluster: Cluster, run: Run, outcome: Callable[[Agent], object]) -> None:
+    """Call `outcome` with the leader, and fail the run if it raises or returns False."""
+    leader = await cluster.leader()
+    if error := await run_check(outcome, leader):
+        run.fail(f"Outcome: {describe(error)}", error)
 
 
 def _require_tested_commands(registry: MakeRegistry, succeeded: set[str]) -> None:
