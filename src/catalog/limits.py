@@ -184,7 +184,7 @@ def field_name(self: object, attribute: Attribute[Any]) -> str:
 
 
 def seconds(value: object) -> Any:
-    """Convert a finite number of seconds to a float. Pass `None` through, and reject the rest."""
+    """Convert a finite number of seconds to a float, or pass `None` through; otherwise raise."""
     if value is None:
         return None
     if isinstance(value, bool) or not isinstance(value, (float, int)):
@@ -207,15 +207,16 @@ EMPTY: Mapping[str, Any] = MappingProxyType({})
 
 
 def frozen_mapping(value: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return a read-only copy, sorted by name, so that equal mappings have equal encodings."""
+    """Return a read-only copy, sorted by key, so that equal mappings have equal encodings."""
     if not isinstance(value, (dict, MappingProxyType, Mapping)):  # testing for `Mapping` is slow
         raise TypeError(f"expected a mapping by name, not {value!r}")
     if not value:
         return EMPTY
     try:
-        return MappingProxyType(dict(sorted(value.items())))
-    except TypeError:
-        return MappingProxyType(dict(value))  # mixed key types; the validator reports them
+        items = sorted(value.items())
+    except TypeError:  # the keys have mixed types, which the validator reports
+        items = list(value.items())
+    return MappingProxyType(dict(items))
 
 
 def mapping_field(validator: Validator = check_meta, *, kw_only: bool = False) -> Any:

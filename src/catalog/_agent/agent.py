@@ -61,8 +61,8 @@ class Agent(Catalog):
         In a rolling restart, stop the next server only when this one is ready.
         """
         await trio.lowlevel.checkpoint()
-        obstacle = self.node.membership.status.why_not_ready()
-        return not obstacle
+        reason_not_ready = self.node.membership.status.why_not_ready()
+        return not reason_not_ready
 
     async def wait_leader(self) -> str:
         """Wait indefinitely for a leader to respond, and return its name."""
@@ -101,7 +101,11 @@ class _LeadingAgent(Agent):
 
     @property
     def _servers(self) -> Servers:
-        """The local replica, with the server's authority, unless a token or data centre is set."""
+        """The handle for commands and queries, which by default need no token.
+
+        They go to the local replica with the server's own authority, unless the caller has chosen a
+        token or a data centre.
+        """
         if self._token or self._datacenter:
             return super()._servers
         if self.node.server is None:

@@ -66,10 +66,10 @@ def _check_registry(registry: object) -> None:
     """Raise `ConfigError` for the common mistakes in an application's registry."""
     if not isinstance(registry, BaseRegistry):
         raise ConfigError(
-            f"the registry must be a new object of a subclass of BaseRegistry, such as "
+            f"the registry must be a new instance of a subclass of BaseRegistry, such as "
             f"`Registry()`, not {registry!r:.100}"
         )
-    has_base_fields = hasattr(registry, "tokens")
+    has_base_fields = hasattr(registry, "tokens")  # any field of `BaseRegistry` would do
     if is_dataclass(registry) and not has_base_fields:
         raise ConfigError(
             f"{type(registry).__name__} is a dataclass, which does not initialise the fields of "

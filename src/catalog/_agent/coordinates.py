@@ -44,22 +44,29 @@ async def send_coordinates(
     small_move_pause = UPDATE_SECONDS
     small_move_due_at = trio.current_time()
     while True:
-        interval = max(UPDATE_SECONDS, len(gossip.members) / RATE_MAX)
-        jitter = random.uniform(0.75, 1.25)
-        await trio.sleep(interval * jitter)
+        await trio.sleep(_update_interval(len(gossip.members), random))
         current = Coordinate.of(gossip.name, gossip.coordinate)
         is_small_move_due = trio.current_time() >= small_move_due_at
         threshold = MOVED_SECONDS if is_small_move_due else JUMPED_SECONDS
-        if last_sent is None or _distance_moved(last_sent, current) > threshold:
-            try:
-                await servers().do(Coordinates.update, (current,))
-            except QuorumError as error:
-                text = "the coordinate of this node was not updated: %(error)s"
-                log_event(DEBUG, "coordinate_not_sent", text, error=str(error))
-            else:
-                last_sent = current
-                small_move_due_at = trio.current_time() + small_move_pause
-                small_move_pause = min(2 * small_move_pause, PAUSE_SECONDS_MAX)
+        should_send = last_sent is None or _distance_moved(last_sent, current) > threshold
+        if not should_send:
+            continue
+        try:
+            await servers().do(Coordinates.update, (current,))
+        except QuorumError as error:
+            text = "the coordinate of this node was not updated: %(error)s"
+            log_event(DEBUG, "coordinate_not_sent", text, error=str(error))
+        else:
+            last_sent = current
+            small_move_due_at = trio.current_time() + small_move_pause
+            small_move_pause = min(2 * small_move_pause, PAUSE_SECONDS_MAX)
+
+
+def _update_interval(member_count: int, random: Random) -> float:
+    """Return a jittered interval in seconds that keeps the whole cluster within `RATE_MAX`."""
+    interval = max(UPDATE_SECONDS, member_count / RATE_MAX)
+    jitter = random.uniform(0.75, 1.25)
+    return interval * jitter
 
 
 def _distance_moved(first: Coordinate, second: Coordinate) -> float:

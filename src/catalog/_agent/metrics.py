@@ -41,12 +41,13 @@ class AgentCollector(Collector):
         """See `prometheus_client.registry.Collector.collect`."""
         try:
             statistics = self._agent.statistics()
-        except trio.RunFinishedError:  # an error would hide the registry's other metrics, too
-            return
-        yield from _gauge_families(self._agent.name, _gauges_of(statistics))
-        yield from families(self._agent.name, statistics.gossip, prefix="catalog_")
+        except trio.RunFinishedError:
+            return  # the agent has stopped, and raising would fail the whole scrape
+        name = self._agent.name
+        yield from _gauge_families(name, _gauges_of(statistics))
+        yield from families(name, statistics.gossip, prefix="catalog_")
         if statistics.gossip_wan is not None:
-            yield from families(self._agent.name, statistics.gossip_wan, prefix="catalog_wan_")
+            yield from families(name, statistics.gossip_wan, prefix="catalog_wan_")
         if self._agent.raft is not None:
             yield from ServerCollector(self._agent.raft).collect()
 
@@ -69,13 +70,11 @@ def _gauges_of(statistics: NodeStatistics) -> list[Gauge]:
     """Return the gauges of an agent's components, followed by those of the agent itself."""
     gauges = [
         *statistics.gauges,
-        Gauge(
-            "connections", "Connections of agents and users to this one.", statistics.connections
-        ),
-        Gauge("waiting_requests", "Requests that wait for a change.", statistics.waiting),
+        Gauge("connections", "Connections from agents and clients.", statistics.connections),
+        Gauge("waiting_requests", "Requests that are waiting for a change.", statistics.waiting),
     ]
     if statistics.replica_age is not None:
-        help_text = "Seconds since this replica was known to have everything."
+        help_text = "Seconds since this replica was last known to be current."
         gauges.append(Gauge("replica_age_seconds", help_text, statistics.replica_age))
     return gauges
 

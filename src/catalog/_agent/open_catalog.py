@@ -70,7 +70,8 @@ async def open_catalog(
         tls=renewable_tls,
         wall_clock=time.time,
     )
-    registry = Registry() if registry is None else registry
+    if registry is None:
+        registry = Registry()
     async with AsyncExitStack() as stack:
         data_dir = await stack.enter_async_context(open_data_directory(config))
         network = await stack.enter_async_context(open_network(config, tls, deltas=LOOKUP_DELTAS))
@@ -80,16 +81,8 @@ async def open_catalog(
                 open_network(config, tls, config.bind_wan, deltas=LOOKUP_DELTAS)
             )
             config = evolve(config, advertise_wan=format_address(wan.address))
-        node = await stack.enter_async_context(
-            compose(
-                config,
-                registry,
-                network,
-                data_dir,
-                options,
-                wan=wan,
-                discover=discover,
-                reload=reload,
-            )
+        node_context = compose(
+            config, registry, network, data_dir, options, wan=wan, discover=discover, reload=reload
         )
+        node = await stack.enter_async_context(node_context)
         yield Agent(node)

@@ -59,8 +59,9 @@ class RunningServer:
             lambda _: route, QueryCache(nursery.start_soon), registry_type, None
         )
         """Calls this replica with the server's own authority, which needs no token."""
-        full_message = f"server {self.raft.name} has {clients_max()} clients already"
-        self.client_slots: Slots = Slots(clients_max(), full_message)
+        slot_count = clients_max()
+        full_message = f"server {self.raft.name} has {slot_count} clients already"
+        self.client_slots: Slots = Slots(slot_count, full_message)
         """Shared by the callers at the agent's port and at its WAN port."""
         self.is_serving: bool = False
         """With access control, false until the replica enforces the cluster's mode."""
@@ -92,9 +93,11 @@ class RunningServer:
 
     @property
     def recent_lag(self) -> float:
-        """For how many seconds the server has been behind, or 0 if it was not behind recently."""
-        is_recent = trio.current_time() < self._last_behind_at + BEHIND_SECONDS
-        return self._last_behind_at - self._fell_behind_at if is_recent else 0.0
+        """The duration in seconds of the server's last lag, or 0 if it has not lagged recently."""
+        was_behind_recently = trio.current_time() < self._last_behind_at + BEHIND_SECONDS
+        if not was_behind_recently:
+            return 0.0
+        return self._last_behind_at - self._fell_behind_at
 
     def begin_serving(self) -> None:
         """Let users call this server from now on."""
@@ -157,7 +160,11 @@ class RunningServer:
         self._agents.wake()
 
     async def _monitor_lag(self) -> None:
-        """Keep `age` and `is_behind` up to date, until cancelled."""
+        """Keep `age` and `is_behind` up to date, until cancelled.
+
+        The server is behind if its replica is unusable, or if its lag has reached the limit and has
+        been seen by `LAG_CHECKS_MIN` checks in a row.
+        """
         election_seconds = BEHIND_ELECTION_TIMEOUTS * self._config.raft.election_timeout
         lag_max = max(BEHIND_SECONDS, election_seconds)
         # Counting begins before the limit, so that a steadily growing lag is reported on time.
@@ -166,13 +173,13 @@ class RunningServer:
         while True:
             is_usable = await self._probe_replica()
             uptime = trio.current_time() - self._started_at
-            lag = min(self.age, uptime)
-            is_late = lag >= lag_max and lagging_checks >= LAG_CHECKS_MIN
+            lag = min(self.age, uptime)  # the age is infinite until the replica first catches up
+            is_lag_confirmed = lag >= lag_max and lagging_checks >= LAG_CHECKS_MIN
             if lag >= counting_threshold:
                 lagging_checks += 1
             else:
                 lagging_checks = 0
-            if is_late or not is_usable:
+            if is_lag_confirmed or not is_usable:
                 self._mark_behind()
             else:
                 self._mark_current()
@@ -203,7 +210,8 @@ class RunningServer:
         self._fell_behind_at = self._last_behind_at
         text = (
             "server %(server)s may miss changes, because it has no contact with a leader, is "
-            "catching up, or its disk is stalled; subscriptions and blocking queries go elsewhere"
+            "catching up, or its disk is stalled; subscriptions and blocking queries move to "
+            "other servers"
         )
         log_event(WARNING, "behind", text, server=self.raft.name)
 
@@ -238,13 +246,13 @@ async def _run_logging_errors(work: Callable[[], Awaitable[float | None]]) -> fl
     Unexpected errors are only logged, because they would otherwise stop each leader in turn.
     """
     try:
-        seconds = await work()
+        next_run_seconds = await work()
     except QuorumError:
-        raise  # the work is repeated
+        raise  # `repeat_while_leading` retries these with a backoff
     except Exception:  # noqa: BLE001 - it is logged with its traceback
-        text = "the leader's work failed, and is repeated in %(seconds)g s"
+        text = "the leader's work failed, and will be retried in %(seconds)g s"
         log_event(ERROR, "work_raised", text, seconds=FAULT_SECONDS, exc_info=True)
         return FAULT_SECONDS
-    if seconds is None:
+    if next_run_seconds is None:
         return inf  # only a change triggers the next run
-    return max(0.0, seconds)
+    return max(0.0, next_run_seconds)

@@ -54,8 +54,7 @@ def node_of(agent: KnownAgent) -> Node:
     """Return an agent's node in the catalog; raise `ValueError` for invalid metadata."""
     metadata = agent.metadata
     host, _ = agent.address
-    bracketed_host, _, _ = metadata.wan.rpartition(":")
-    wan_host = bracketed_host.strip("[]")
+    wan_host = _host_of(metadata.wan)
     has_separate_wan_host = bool(wan_host) and wan_host != host
     tagged_addresses = {"wan": wan_host} if has_separate_wan_host else {}
     return Node(
@@ -69,6 +68,12 @@ def node_of(agent: KnownAgent) -> Node:
     )
 
 
+def _host_of(address: str) -> str:
+    """Return the host of a `host:port`, without IPv6 brackets; empty if the address is empty."""
+    host, _, _ = address.rpartition(":")
+    return host.strip("[]")
+
+
 def is_external(view: NodeView) -> bool:
     """Return true for a node that was registered from outside, and so has no gossip health."""
     return view.health is None
@@ -79,8 +84,8 @@ def reconcile(
 ) -> tuple[list[Operation], list[Operation]]:
     """Return two lists of operations: for departed nodes, and for live nodes.
 
-    Apply the two lists in order: an agent can have the ID of a failed node, or its name in another
-    case. Within each list the order does not matter.
+    Apply the two lists in order, because a live agent may conflict with a departed node: it may
+    have the same ID, or a name that differs only in case. Order within a list does not matter.
 
     Args:
         nodes: the nodes in the leader's replica after a barrier, by name. Only server nodes need to
@@ -94,9 +99,10 @@ def reconcile(
     for name in sorted(nodes.keys() | members.keys()):
         view = nodes.get(name)
         member = members.get(name)
-        is_leader = name == leader
+        is_leader = name == leader  # the leader counts as alive, whatever gossip says
         if member is not None and (member.health.alive or is_leader):
-            if view is None or not _is_in_sync(view, member):
+            needs_registration = view is None or not _is_in_sync(view, member)
+            if needs_registration:
                 for_alive.append((Services.register_agent, member.node, member.service))
         elif view is not None and not is_leader:
             for_departed += _reconcile_departed(name, view, member)
@@ -105,12 +111,14 @@ def reconcile(
 
 def _reconcile_departed(name: str, view: NodeView, member: MemberView | None) -> list[Operation]:
     """Return the operation, if any, for a registered node that gossip does not consider alive."""
-    if member is None and is_external(view):
+    is_unknown_to_gossip = member is None
+    if is_unknown_to_gossip and is_external(view):
         return []
-    is_gone_for_good = member is None or member.health is not MemberHealth.FAILED
-    if is_gone_for_good:
+    may_return = member is not None and member.health is MemberHealth.FAILED
+    if not may_return:
         return [(Services.deregister_node, name)]
-    if view.health != FAILED:
+    is_marked_failed = view.health == FAILED
+    if not is_marked_failed:
         return [(Services.set_node_health, name, FAILED.status, FAILED.output)]
     return []
 

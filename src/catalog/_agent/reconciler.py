@@ -79,9 +79,9 @@ class Reconciler:
         if not self._knows_all_members():
             self._spare_unknown_nodes(nodes, members)
         await self._spare_nodes_with_long_sessions(nodes, members)
-        for operations in reconcile(nodes, members, leader=self._gossip.name):
-            for start in range(0, len(operations), WRITES_MAX):
-                await self._write_all(operations[start : start + WRITES_MAX])
+        for_departed, for_alive = reconcile(nodes, members, leader=self._gossip.name)
+        await self._write_in_batches(for_departed)
+        await self._write_in_batches(for_alive)
         return RECONCILE_SECONDS
 
     def _was_recovered_since_start(self) -> bool:
@@ -99,15 +99,20 @@ class Reconciler:
         failed if its health comes from a backup.
         """
         for name in nodes.keys() - members.keys():
-            if self._is_restored and not is_external(nodes[name]):
-                members[name] = MemberView(nodes[name].node, MemberHealth.FAILED)
+            view = nodes[name]
+            has_health_from_backup = self._is_restored and not is_external(view)
+            if has_health_from_backup:
+                members[name] = MemberView(view.node, MemberHealth.FAILED)
             elif name not in self._agents.known:
                 del nodes[name]
 
     async def _spare_nodes_with_long_sessions(
         self, nodes: dict[str, NodeView], members: dict[str, MemberView]
     ) -> None:
-        """Add forgotten nodes with long sessions to `members` as failed, so that they stay."""
+        """Keep the nodes that gossip has forgotten, but whose sessions may still hold locks.
+
+        They are added to `members` as failed, so that they are not deregistered.
+        """
         for name in sorted(nodes.keys() - members.keys()):
             view = nodes[name]
             if not is_external(view) and await self._has_long_session(name):
@@ -122,10 +127,10 @@ class Reconciler:
         if not self._has_sessions:
             return False
         reply = await self._servers.read(Sessions.all, node)
+        ttl_only_sessions = (session for session in reply.value if not session.node_checks)
         return any(
             session.ttl is not None and session.ttl > session.lock_delay
-            for session in reply.value
-            if not session.node_checks
+            for session in ttl_only_sessions
         )
 
     async def _nodes(self) -> dict[str, NodeView]:
@@ -135,8 +140,10 @@ class Reconciler:
         servers_reply = await self._servers.read(Services.lookup, SERVERS)
         for instance in servers_reply.value.instances:
             name = instance.node.name
-            if (view := nodes.get(name)) is not None:
-                nodes[name] = evolve_unchecked(view, instances=(*view.instances, instance))
+            view = nodes.get(name)
+            if view is not None:
+                instances = (*view.instances, instance)
+                nodes[name] = evolve_unchecked(view, instances=instances)
         return nodes
 
     def _members(self, node_names: Iterable[str]) -> dict[str, MemberView]:
@@ -157,7 +164,12 @@ class Reconciler:
                 log_event(WARNING, "member_ignored", text, member=name, error=str(error))
         return members
 
-    async def _write_all(self, operations: list[Operation]) -> None:
+    async def _write_in_batches(self, operations: list[Operation]) -> None:
+        """Send commands in batches of `WRITES_MAX`, one batch after the other."""
+        for start in range(0, len(operations), WRITES_MAX):
+            await self._write_batch(operations[start : start + WRITES_MAX])
+
+    async def _write_batch(self, operations: list[Operation]) -> None:
         """Send commands concurrently.
 
         A refusal is only logged. Any other error is raised once all commands have finished, so that

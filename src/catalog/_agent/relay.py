@@ -75,6 +75,12 @@ class _Fold:
         """The number of renewals."""
         return len(self.claims.items) + len(self.holders.items)
 
+    def fail_if_unfinished(self, error: Unavailable | Indeterminate) -> None:
+        """Wake the fold's callers with an error, unless they already have their result."""
+        if not self.ended.is_set():
+            self.error = error
+            self.ended.set()
+
 
 class Relay:
     """Writes the renewals and the first registration of programs, with their tokens."""
@@ -144,7 +150,8 @@ class Relay:
         """
         count = len(claims) + len(holders)
         is_overloaded = self._pending_renewals + count > PENDING_RENEWALS_MAX
-        if count > RENEWALS_MAX or is_overloaded:
+        is_too_large = count > RENEWALS_MAX
+        if is_too_large or is_overloaded:
             return [False] * len(claims), [False] * len(holders)
         if not is_standard(self._kept_services, KeptServices.heartbeat):
             # Folding the claims would bypass the application's own `heartbeat`.
@@ -158,15 +165,20 @@ class Relay:
             while True:
                 with self._timer:  # `_set_timer` moves the deadline to the next tick
                     await trio.sleep_forever()
-                nursery.start_soon(self._write_tick, self._folds)
-                self._folds = []
-                self._open_folds = {}
-                self._ticks_in_flight += 1
-                self._last_tick_at = trio.current_time()
-                self._due_at = inf
-                self._timer = trio.CancelScope()
+                self._start_tick(nursery)
 
     # Folding.
+
+    def _start_tick(self, nursery: trio.Nursery) -> None:
+        """Write the collected folds in the background, and begin collecting the next tick's."""
+        nursery.start_soon(self._write_tick, self._folds)
+        self._ticks_in_flight += 1
+        self._last_tick_at = trio.current_time()
+
+        self._folds = []
+        self._open_folds = {}
+        self._due_at = inf
+        self._timer = trio.CancelScope()
 
     async def _fold(
         self, token: str, claims: list[Renewal], holders: list[str], max_delay: float
@@ -211,7 +223,7 @@ class Relay:
     async def _write_tick(self, folds: list[_Fold]) -> None:
         """Write the folds concurrently, so that they share a log entry.
 
-        If this server becomes unusable, each unfinished fold gets the error for its callers.
+        If this server becomes unusable, the callers of all unfinished folds get the error.
         """
         try:
             async with self._while_usable(), trio.open_nursery() as nursery:
@@ -219,32 +231,30 @@ class Relay:
                     nursery.start_soon(self._write_fold, fold)
         except (Unavailable, Indeterminate) as error:
             for fold in folds:
-                if not fold.ended.is_set():
-                    fold.error = error
-                    fold.ended.set()
+                fold.fail_if_unfinished(error)
         self._pending_renewals -= sum(fold.size for fold in folds)
         self._ticks_in_flight -= 1
         self._set_timer()
 
     async def _write_fold(self, fold: _Fold) -> None:
         """Write a fold's batches concurrently, and wake its callers."""
-
-        async def write(batch: _Batch) -> None:
-            try:
-                renewed = await self._try_command(fold.token, batch.command, batch.items)
-            except (Unavailable, Indeterminate) as error:
-                fold.error = error
-                return
-            if renewed:
-                batch.renewed = list(renewed)
-            else:  # the command was rejected as a whole
-                batch.renewed = [False] * len(batch.items)
-
         async with trio.open_nursery() as nursery:
             for batch in (fold.claims, fold.holders):
                 if batch.items:
-                    nursery.start_soon(write, batch)
+                    nursery.start_soon(self._write_batch, fold, batch)
         fold.ended.set()
+
+    async def _write_batch(self, fold: _Fold, batch: _Batch) -> None:
+        """Write one batch of a fold. Store its results in the batch, or its error in the fold."""
+        try:
+            renewed = await self._try_command(fold.token, batch.command, batch.items)
+        except (Unavailable, Indeterminate) as error:
+            fold.error = error
+            return
+        if renewed:
+            batch.renewed = list(renewed)
+        else:  # the command was rejected as a whole
+            batch.renewed = [False] * len(batch.items)
 
     # Writing.
 
@@ -255,7 +265,11 @@ class Relay:
             return await self._try_command(caller.token, command, *args)
 
     async def _try_command(self, token: str, command: Callable[..., Any], *args: object) -> Any:
-        """Apply a command and return its result, or `None` if the servers reject the command."""
+        """Apply a command and return its result, or `None` if the servers reject the command.
+
+        The reason is dropped, because the program then sends the command itself and gets the error.
+        `Unavailable` and `Indeterminate` are raised as usual.
+        """
         try:
             return await self._servers.with_token(token).do(command, *args)
         except (Unavailable, Indeterminate):
@@ -275,20 +289,23 @@ class Relay:
             Indeterminate: this server has fallen behind during the write.
 
         """
-
-        async def watch(server: RunningServer, *, was_behind: bool) -> None:
-            while True:
-                await trio.sleep(HEALTH_CHECK_SECONDS)
-                _require_leader(server)
-                if server.is_behind and not was_behind:
-                    raise Indeterminate("the server has fallen behind during the write")
-
-        if (server := self._server()) is None:
-            raise NoLeader("this server does not take part in Raft yet")
+        server = self._server()
+        if server is None:
+            raise NoLeader("this server has not joined the Raft cluster yet")
         _require_leader(server)
+        monitor = partial(_raise_when_unusable, server, was_behind=server.is_behind)
         async with background_tasks() as nursery:
-            nursery.start_soon(partial(watch, server, was_behind=server.is_behind))
+            nursery.start_soon(monitor)
             yield
+
+
+async def _raise_when_unusable(server: RunningServer, *, was_behind: bool) -> None:
+    """Poll a server during a write, and raise once it has no leader or has newly fallen behind."""
+    while True:
+        await trio.sleep(HEALTH_CHECK_SECONDS)
+        _require_leader(server)
+        if server.is_behind and not was_behind:
+            raise Indeterminate("the server fell behind during the write")
 
 
 def _require_leader(server: RunningServer) -> None:

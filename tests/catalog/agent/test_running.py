@@ -136,7 +136,7 @@ async def test_a_feature_runs_beside_the_standard_registry():
 @pytest.mark.parametrize("registry", [Registry, object()])
 async def test_a_registry_without_the_base_class_is_refused(registry):
     """It would answer everybody, even if the settings enable access control."""
-    with pytest.raises(ConfigError, match="a new object of a subclass of BaseRegistry"):
+    with pytest.raises(ConfigError, match="a new instance of a subclass of BaseRegistry"):
         async with open_catalog(server(), registry):
             pass
 
