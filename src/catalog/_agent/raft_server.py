@@ -242,7 +242,7 @@ async def _run_logging_errors(work: Callable[[], Awaitable[float | None]]) -> fl
     except QuorumError:
         raise  # the work is repeated
     except Exception:  # noqa: BLE001 - it is logged with its traceback
-        text = "the leader's work failed, and is repeated in %(seconds)g s"
+        text = "the leader's work failed, and will be retried in %(seconds)g s"
         log_event(ERROR, "work_raised", text, seconds=FAULT_SECONDS, exc_info=True)
         return FAULT_SECONDS
     if seconds is None:

@@ -95,9 +95,9 @@ class StoredKeyring(rumor.Keyring):
     def _write(self, primary: bytes, keys: tuple[bytes, ...]) -> None:
         """Save the keys with `primary` first; raise `rumor.ConfigError` if that fails."""
         others = [key for key in keys if key != primary]
-        texts = tuple(base64.b64encode(key).decode() for key in (primary, *others))
+        encoded_keys = tuple(base64.b64encode(key).decode() for key in (primary, *others))
         try:
-            self._file.save(SavedKeys(self._setting, texts))
+            self._file.save(SavedKeys(self._setting, encoded_keys))
         except OSError as error:
             reason = os.strerror(error.errno or 0)
             raise rumor.ConfigError(
@@ -116,50 +116,72 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
         StartError: the file is corrupt, or cannot be read or written.
 
     """
-    setting = config.encrypt_wan if wan else config.encrypt
-    key = None if setting is None else base64.b64decode(setting)
     try:
         if secret := config.read_secret():
-            from quorumkit._tls.secret_keys import derive_keys  # noqa: PLC0415 - it needs an extra
-
-            purpose = "WAN gossip" if wan else "gossip"
-            return rumor.Keyring(*derive_keys(secret, purpose))
-        if config.data_dir is None:
-            return None if key is None else rumor.Keyring(key)
-        file_name = FILE_WAN if wan else FILE
-        file = SavedFile(config.data_dir, file_name, SavedKeys, "restore it, or move it aside")
-        return _load_stored_keyring(file, key, node=config.name)
+            return _derive_keyring(secret, wan=wan)
+        return _load_configured_keyring(config, wan=wan)
     except rumor.ConfigError as error:
-        raise StartError(f"gossip has no keys: {error}") from error
+        raise StartError(f"the gossip keys cannot be loaded: {error}") from error
+
+
+def _derive_keyring(secret: str, *, wan: bool) -> rumor.Keyring:
+    """Derive the keys of the LAN or WAN pool from the cluster's secret."""
+    from quorumkit._tls.secret_keys import derive_keys  # noqa: PLC0415 - it needs an extra
+
+    purpose = "WAN gossip" if wan else "gossip"
+    return rumor.Keyring(*derive_keys(secret, purpose))
+
+
+def _load_configured_keyring(config: AgentConfig, *, wan: bool) -> rumor.Keyring | None:
+    """Return the keys from the settings and from `data_dir`, or `None` if there are none."""
+    setting = config.encrypt_wan if wan else config.encrypt
+    key = None if setting is None else base64.b64decode(setting)
+    if config.data_dir is None:
+        return None if key is None else rumor.Keyring(key)
+    file_name = FILE_WAN if wan else FILE
+    file = SavedFile(config.data_dir, file_name, SavedKeys, "restore it, or move it aside")
+    return _load_stored_keyring(file, key, node=config.name)
 
 
 def _load_stored_keyring(
     file: SavedFile[SavedKeys], configured: bytes | None, *, node: str
 ) -> StoredKeyring | None:
-    """Combine the saved keys with the configured one, as the module's docstring describes."""
+    """Combine the saved keys with the `configured` key; return `None` if there are no keys.
+
+    The saved keys take precedence, unless a different key was configured after they were saved.
+    """
     fingerprint = "" if configured is None else rumor.Keyring.fingerprint(configured)
     saved = file.load()
     if saved is None:
         return None if configured is None else StoredKeyring(file, fingerprint, configured)
-    keys = saved.decoded()
-
-    setting_has_changed = fingerprint != saved.encrypt
-    if configured is None or not setting_has_changed:
-        setting_is_outdated = configured is not None and configured not in keys
-        if setting_is_outdated:
+    saved_keys = saved.decoded()
+    if configured is not None:
+        setting_has_changed = fingerprint != saved.encrypt
+        if setting_has_changed:
+            return _adopt_changed_key(file, configured, saved_keys, node=node)
+        if configured not in saved_keys:
             text = (
                 "%(node)s: encrypt is an old key, so the keys in %(file)s are used; set it to the "
                 "current key, or this agent cannot join after losing that file"
             )
             log_event(WARNING, "key_outdated", text, node=node, file=str(file))
-        return StoredKeyring(file, fingerprint, *keys)
+    return StoredKeyring(file, fingerprint, *saved_keys)
 
-    saved_primary = keys[0]
+
+def _adopt_changed_key(
+    file: SavedFile[SavedKeys], configured: bytes, saved_keys: tuple[bytes, ...], *, node: str
+) -> StoredKeyring:
+    """Return a keyring whose primary key is the newly `configured` one.
+
+    The saved keys are kept only if they include that key, because a rotation may be under way.
+    """
+    fingerprint = rumor.Keyring.fingerprint(configured)
+    saved_primary = saved_keys[0]
     if configured != saved_primary:
         text = "%(node)s: encrypt was changed; it is used instead of %(file)s"
         log_event(WARNING, "key_changed", text, node=node, file=str(file))
-    if configured in keys:
-        return StoredKeyring(file, fingerprint, configured, *keys)
+    if configured in saved_keys:
+        return StoredKeyring(file, fingerprint, configured, *saved_keys)
     keyring = StoredKeyring(file, fingerprint, configured)
     keyring.save()  # so that no later setting brings the old keys back
     return keyring
@@ -192,13 +214,13 @@ async def change_keys(
 
     Raises:
         ValueError: gossip is not encrypted, its keys come from the secret, or the key is invalid.
-        Unavailable: some agents are out of reach, or would be locked out; it can be repeated.
+        Unavailable: some agents are out of reach, or would be locked out; a retry is safe.
         Indeterminate: the change has begun, but not every agent has confirmed it.
 
     """
     is_change = action is not KeyAction.LIST
     if is_change and config.read_secret():  # a restart would derive the old keys again
-        raise ValueError("the gossip keys come from the secret: replace that instead")
+        raise ValueError("the gossip keys come from the secret: replace the secret instead")
     may_lock_out = action not in (KeyAction.LIST, KeyAction.INSTALL)
     if may_lock_out and not force:
         await _check_all_reachable(gossip, expected)

@@ -71,15 +71,9 @@ async def _repeat(
     work: Callable[[], Awaitable[float]],
     wait_change: Callable[[], Awaitable[None]],
 ) -> None:
-    """Run `work` whenever it is due, and retry it with backoff after errors, until cancelled.
-
-    A read barrier precedes the first run, so that the work sees all acknowledged writes.
-    """
+    """Run `work` until cancelled: after each change, and whenever its delay has elapsed."""
+    runner = _WorkRunner(server, work)
     due = trio.Event()
-    has_caught_up = False
-    random = Random(server.name)  # seeded, so that simulations are deterministic
-    outage_delays = pauses(*RETRY_SECONDS_AFTER_OUTAGE, random)
-    error_delays = pauses(*RETRY_SECONDS_AFTER_ERROR, random)
 
     async def follow_changes() -> None:
         while True:
@@ -90,22 +84,45 @@ async def _repeat(
         nursery.start_soon(follow_changes)
         while True:
             due = trio.Event()  # a change during the work makes it due again
-            try:
-                if not has_caught_up:
-                    await server.read_barrier()
-                    has_caught_up = True
-                check_leader(server)
-                seconds = await work()
-            except (ProposalError, Stopped) as error:
-                seconds = next(outage_delays)
-                text = "the leader's work was interrupted: %(error)s"
-                log_event(INFO, "work_interrupted", text, error=str(error))
-            except QuorumError as error:
-                seconds = round(next(error_delays), 1)  # as the log shows it
-                text = "the leader's work failed, and is repeated in %(seconds)g s: %(error)s"
-                log_event(WARNING, "work_failed", text, seconds=seconds, error=str(error))
-            else:
-                outage_delays = pauses(*RETRY_SECONDS_AFTER_OUTAGE, random)
-                error_delays = pauses(*RETRY_SECONDS_AFTER_ERROR, random)
-            with trio.move_on_after(max(PAUSE_SECONDS_MIN, seconds)):
+            delay = await runner.run_once()
+            with trio.move_on_after(max(PAUSE_SECONDS_MIN, delay)):
                 await due.wait()
+
+
+class _WorkRunner:
+    """Runs the leader's work during one term, and backs off after errors."""
+
+    def __init__(self, server: quorum.Server, work: Callable[[], Awaitable[float]]) -> None:
+        self._server = server
+        self._work = work
+        self._has_caught_up = False
+        self._random = Random(server.name)  # seeded, so that simulations are deterministic
+        self._reset_backoff()
+
+    async def run_once(self) -> float:
+        """Run the work, and return the seconds until its next run. A `QuorumError` is logged."""
+        try:
+            await self._catch_up()
+            check_leader(self._server)
+            delay = await self._work()
+        except (ProposalError, Stopped) as error:
+            delay = next(self._outage_delays)
+            text = "the leader's work was interrupted: %(error)s"
+            log_event(INFO, "work_interrupted", text, error=str(error))
+        except QuorumError as error:
+            delay = round(next(self._error_delays), 1)  # rounded for the log message
+            text = "the leader's work failed, and will be retried in %(seconds)g s: %(error)s"
+            log_event(WARNING, "work_failed", text, seconds=delay, error=str(error))
+        else:
+            self._reset_backoff()
+        return delay
+
+    async def _catch_up(self) -> None:
+        """Pass a read barrier once per term, so that the work sees all acknowledged writes."""
+        if not self._has_caught_up:
+            await self._server.read_barrier()
+            self._has_caught_up = True
+
+    def _reset_backoff(self) -> None:
+        self._outage_delays = pauses(*RETRY_SECONDS_AFTER_OUTAGE, self._random)
+        self._error_delays = pauses(*RETRY_SECONDS_AFTER_ERROR, self._random)

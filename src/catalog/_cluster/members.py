@@ -111,10 +111,7 @@ class KnownAgents:
         if not updates:
             return
         self.known = _with_updates(self.known, updates)
-        present_updates = dict(updates)
-        for name, agent in updates.items():
-            if agent is not None and not _is_present(agent):
-                present_updates[name] = None
+        present_updates = {name: _if_present(agent) for name, agent in updates.items()}
         self.present = _with_updates(self.present, present_updates)
         if not self.identity.id:
             self._learn_cluster_id()
@@ -132,7 +129,8 @@ class KnownAgents:
         added_count = sum(name not in old for name in updates)
         some_are_gone = len(old) + added_count > len(new)  # faster than comparing the names
         if some_are_gone:
-            updates |= dict.fromkeys(old.keys() - new.keys(), None)
+            for name in old.keys() - new.keys():
+                updates[name] = None
         return {name: agent for name, agent in updates.items() if agent != self.known.get(name)}
 
     def _learn_cluster_id(self) -> None:
@@ -159,7 +157,7 @@ class KnownAgents:
         return KnownAgent(member.name, member.address, MEMBER_HEALTH[member.health], metadata)
 
     def _classify_servers(self) -> None:
-        """Update all that depends on the members and on the cluster ID, and wake the waiters."""
+        """Recompute the attributes that depend on the members or the cluster ID; wake waiters."""
         # Gossip gets the ID without the suffix that a recovery appends. So the old servers stay in
         # the pool, and hear of the recovery.
         if self.identity.id:
@@ -169,9 +167,8 @@ class KnownAgents:
         self.servers = self._usable_addresses(alive_servers)
         self.conflicting = tuple(server.name for server in alive_servers if self.is_foreign(server))
         self.advertise_access_control = any(
-            agent.metadata.access_control and agent.health is not MemberHealth.LEFT
+            agent.metadata.access_control and _is_alive_or_failed_server(agent)
             for agent in self.present.values()
-            if agent.server or agent.alive
         )
         self.wake()
 
@@ -197,9 +194,17 @@ class KnownAgents:
         }
 
 
-def _is_present(agent: KnownAgent) -> bool:
-    """Return whether an agent belongs in `KnownAgents.present`."""
-    return agent.server or agent.health is not MemberHealth.LEFT
+def _if_present(agent: KnownAgent | None) -> KnownAgent | None:
+    """Return the agent if it belongs in `KnownAgents.present`, and `None` otherwise."""
+    if agent is None:
+        return None
+    is_departed_client = not agent.server and agent.health is MemberHealth.LEFT
+    return None if is_departed_client else agent
+
+
+def _is_alive_or_failed_server(agent: KnownAgent) -> bool:
+    """Return whether an agent is alive, or is a server that has failed without leaving."""
+    return agent.alive or (agent.server and agent.health is MemberHealth.FAILED)
 
 
 def _with_updates(

@@ -57,23 +57,28 @@ def _choose(agents: KnownAgents, random: Random, *, include_outdated: bool) -> l
     our_id = agents.identity.id
     present = agents.present.values()
     others = [agent for agent in present if agent.alive and agent.metadata.cluster_id != our_id]
-    random.shuffle(others)  # or agents that never answer would fill every round
+    random.shuffle(others)  # otherwise, agents that never answer would fill every round
     newer = [agent for agent in others if succeeds(agent.metadata.cluster_id, our_id)]
     newer.sort(key=lambda agent: not agent.server)  # servers first
     chosen = newer[:ASKED_MAX]
     if include_outdated:
         older = [agent for agent in others if succeeds(our_id, agent.metadata.cluster_id)]
         # Old servers must stop soon, but never publish the new ID, so they have their own quota.
-        chosen += [agent for agent in older if agent.server][:TOLD_MAX]
-        chosen += [agent for agent in older if not agent.server][:TOLD_MAX]
+        older_servers = [agent for agent in older if agent.server]
+        older_clients = [agent for agent in older if not agent.server]
+        chosen += older_servers[:TOLD_MAX]
+        chosen += older_clients[:TOLD_MAX]
     return [agent.address for agent in chosen]
 
 
-async def _call_all(connections: Connections, addresses: list[Address], seconds: float) -> None:
-    """Call these agents concurrently. Only the handshake matters, which exchanges cluster IDs."""
+async def _call_all(connections: Connections, addresses: list[Address], timeout: float) -> None:
+    """Call these agents concurrently, so that the handshakes exchange cluster IDs.
+
+    Answers and errors are ignored.
+    """
 
     async def call(address: Address) -> None:
-        with trio.move_on_after(seconds), suppress(QuorumError):
+        with trio.move_on_after(timeout), suppress(QuorumError):
             await connections.call(address, AgentStatus.info)
 
     async with trio.open_nursery() as nursery:

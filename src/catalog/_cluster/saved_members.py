@@ -81,13 +81,19 @@ class SavedMembers:
         while True:
             agents.read()
             chosen = self._choose(agents)
-            if chosen == self.addresses and agents.identity.id == self.cluster_id:
+            has_changed = chosen != self.addresses or agents.identity.id != self.cluster_id
+            if has_changed:
+                self.addresses = chosen
+                self.cluster_id = agents.identity.id
+                await self._save()
+            else:
                 await agents.wait_change()
-                continue
-            self.addresses = chosen
-            self.cluster_id = agents.identity.id
-            addresses = {name: format_address(address) for name, address in chosen.items()}
-            await self._file.try_to_save(Saved(self._config.pool, addresses, self.cluster_id))
+
+    async def _save(self) -> None:
+        """Write the addresses and the cluster ID to the file. A failure is only logged."""
+        addresses = {name: format_address(address) for name, address in self.addresses.items()}
+        saved = Saved(self._config.pool, addresses, self.cluster_id)
+        await self._file.try_to_save(saved)
 
     def _should_rejoin(self, gossip: rumor.Agent) -> bool:
         """Return whether this agent is alone, and has saved members to call."""

@@ -46,7 +46,10 @@ class UniqueName:
         """Repeat `check` whenever gossip reports a conflict; raise `AgentFailed` if it fails."""
         async with self.gossip.subscribe(records=False) as events:
             async for event in events:
-                if not isinstance(event, rumor.Conflicted) or event.member.name != self.gossip.name:
+                is_our_conflict = (
+                    isinstance(event, rumor.Conflicted) and event.member.name == self.gossip.name
+                )
+                if not is_our_conflict:
                     continue
                 try:
                     await self.check()
@@ -60,10 +63,11 @@ class UniqueName:
                 info = await self.connections.call(address, AgentStatus.info)
         except (QuorumError, trio.TooSlowError):
             return False  # it is gone, or the address belongs to another cluster now
-        is_this_agent = info.instance == self.status.instance
-        if is_this_agent or info.name != self.gossip.name:
+        is_namesake = info.name == self.gossip.name and info.instance != self.status.instance
+        if not is_namesake:
             return False
-        if info.epoch and succeeds(self.connections.identity.id, info.epoch):
-            return False  # it is a server from before a recovery
+        predates_recovery = info.epoch and succeeds(self.connections.identity.id, info.epoch)
+        if predates_recovery:
+            return False
         # The instance is a random string, which breaks a tie.
         return (info.uptime, info.instance) > (self.status.uptime, self.status.instance)

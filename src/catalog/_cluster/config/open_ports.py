@@ -67,17 +67,18 @@ def agent_warnings(config: AgentConfig) -> Iterator[str]:
                 "secret with certificates (tls) and a gossip key (encrypt)"
             )
         return
-    ports = (("", config.bind, config.encrypt), ("_wan", config.bind_wan, config.encrypt_wan))
-    for suffix, bind, key in ports:
+    lan = ("bind", config.bind, "encrypt", config.encrypt)
+    wan = ("bind_wan", config.bind_wan, "encrypt_wan", config.encrypt_wan)
+    for bind_setting, bind, key_setting, key in (lan, wan):
         if config.tls is None:
             risk = (
                 "they can connect without a certificate: set tls (ca, cert and key), or "
                 "just secret_file (see `quorum secret --help`)"
             )
-            yield from if_reachable(f"bind{suffix}", bind, risk)
+            yield from if_reachable(bind_setting, bind, risk)
         if key is None:
-            risk = f"they can take part in gossip without a key: set encrypt{suffix}"
-            yield from if_reachable(f"bind{suffix}", bind, risk)
+            risk = f"they can take part in gossip without a key: set {key_setting}"
+            yield from if_reachable(bind_setting, bind, risk)
 
 
 def if_reachable(setting: str, bind: str | None, risk: str) -> Iterator[str]:

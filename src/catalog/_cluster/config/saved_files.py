@@ -62,10 +62,9 @@ class SavedFile(Generic[T]):
         """
         if self.directory is None:
             return
-        plain = _converter().unstructure(value, self.kind)
-        text = json.dumps({"format": FORMAT} | plain, indent=2) if self._is_json else plain
+        data = self._serialize(value)
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        write_durably(self.directory / self.name, f"{text}\n".encode(), mode=0o600)
+        write_durably(self.directory / self.name, data, mode=0o600)
 
     async def try_to_save(self, value: T) -> bool:
         """Like `save`, but in a thread. If that fails, log the error and return false."""
@@ -80,6 +79,14 @@ class SavedFile(Generic[T]):
     @property
     def _is_json(self) -> bool:
         return self.name.endswith(".json")
+
+    def _serialize(self, value: T) -> bytes:
+        """Encode the file's content. A JSON file also records its format version."""
+        plain = _converter().unstructure(value, self.kind)
+        if not self._is_json:
+            return f"{plain}\n".encode()
+        text = json.dumps({"format": FORMAT} | plain, indent=2)
+        return f"{text}\n".encode()
 
     def _parse(self, data: bytes) -> T:
         """Decode the file's content; raise `StartError` if its format version is unsupported."""

@@ -72,9 +72,9 @@ def check_own_certificate(tls: quorum.Tls, names: Iterable[str]) -> datetime:
         present, expires = tls.certificates.inspect_own()
     except ssl.SSLError as error:
         verify_message = getattr(error, "verify_message", "")  # only a failed verification has one
-        why = verify_message or error.reason or str(error)
+        reason = verify_message or error.reason or str(error)
         raise ConfigError(
-            f"other agents will not accept the certificate {tls.cert}: {why}"
+            f"other agents will not accept the certificate {tls.cert}: {reason}"
         ) from error
     if missing := [name for name in names if name not in present]:
         raise ConfigError(
@@ -107,15 +107,21 @@ def check_role(stream: trio.abc.Stream, roles: tuple[str, ...], datacenter: str 
     if not isinstance(stream, TlsStream) or uses_secret(stream):
         return
     names = certificate_names(stream)
-    for name in names:
-        if match := ROLE_NAME.fullmatch(name):
-            role, role_datacenter = match.groups()
-            datacenter_matches = not datacenter or role_datacenter == datacenter
-            if role in roles and datacenter_matches:
-                return
+    if any(_grants_role(name, roles, datacenter) for name in names):
+        return
     shown_datacenter = datacenter or "<datacenter>"
     wanted = " or ".join(role_name(role, shown_datacenter) for role in roles)
     raise _missing_name_error(names, wanted)
+
+
+def _grants_role(name: str, roles: tuple[str, ...], datacenter: str) -> bool:
+    """Return whether a name in a certificate grants one of these roles; see `check_role`."""
+    match = ROLE_NAME.fullmatch(name)
+    if match is None:
+        return False
+    role, role_datacenter = match.groups()
+    datacenter_matches = not datacenter or role_datacenter == datacenter
+    return role in roles and datacenter_matches
 
 
 def _missing_name_error(present: Iterable[str], wanted: str) -> ProtocolError:
