@@ -162,7 +162,8 @@ def _remove_departed(
     removes_voters = remaining.voters != members.voters
     if removes_voters and not _has_healthy_majority(remaining.voters, states):
         return None
-    return Decision(remaining, "; ".join(f"{name} has left: it is removed" for name in departed))
+    reason = "; ".join(f"{name} has left: it is removed" for name in departed)
+    return Decision(remaining, reason)
 
 
 def _remove_learners(
@@ -182,14 +183,10 @@ def _promote(
 ) -> Decision | None:
     """Promote a stable learner, in place of a silent voter if there is one."""
     silent_voters = _replaceable_voters(members, states, config)
-    contact_ages = [
-        states[name].seconds_since_contact for name in members.voters if not states[name].silent
-    ]
-    # A voter that has not answered since the learner became healthy may turn out to be silent.
-    stable_min = max([config.stable_seconds, *contact_ages])
+    stable_seconds_min = _stable_seconds_required(members, states, config)
     for name in members.learners:
         state = states[name]
-        is_stable = state.healthy and state.stable >= stable_min
+        is_stable = state.healthy and state.stable >= stable_seconds_min
         if not state.eligible or not is_stable:
             continue
         promoted = evolve(without(members, name), voters=[*members.voters, name])
@@ -201,6 +198,21 @@ def _promote(
         if len(promoted.voters) <= SERVERS_MAX and _has_healthy_majority(promoted.voters, states):
             return Decision(promoted, reason)
     return None
+
+
+def _stable_seconds_required(
+    members: quorum.lowlevel.Members, states: Mapping[str, ServerState], config: AutopilotConfig
+) -> float:
+    """Return how long a learner must have been healthy before it is promoted.
+
+    Besides `config.stable_seconds`, this covers the time since each voter last answered. A voter
+    that has not answered since the learner became healthy may still turn out to be silent, in which
+    case the learner should replace it.
+    """
+    contact_ages = [
+        states[name].seconds_since_contact for name in members.voters if not states[name].silent
+    ]
+    return max([config.stable_seconds, *contact_ages])
 
 
 def _replaceable_voters(
@@ -220,8 +232,8 @@ def _add_learner(
     """Add an eligible server to the configuration, as a learner."""
     for name in sorted(states):
         if states[name].eligible and name not in members.everyone:
-            joined = evolve(members, learners=[*members.learners, name])
-            return Decision(joined, f"{name} belongs to this cluster: it becomes a learner")
+            extended = evolve(members, learners=[*members.learners, name])
+            return Decision(extended, f"{name} belongs to this cluster: it becomes a learner")
     return None
 
 

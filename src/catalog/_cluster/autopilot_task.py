@@ -157,12 +157,12 @@ class Autopilot:
             members = self._members
             if name not in members.everyone:
                 raise ValueError(
-                    f"no server in Raft's configuration is called {name!r}; there are: "
+                    f"the Raft configuration has no server named {name!r}; its servers are: "
                     f"{', '.join(members.everyone)}"
                 )
             remaining = without(members, name)
             if not remaining.voters:
-                raise ValueError(f"{name} is the only voter: a cluster has at least one")
+                raise ValueError(f"{name} is the only voter, so it cannot be removed")
             text = "%(server)s removes %(peer)s at the request of an operator"
             log_event(WARNING, "peer_removed", text, server=self._server.name, peer=name)
             return await self._change_members(remaining)
@@ -179,17 +179,16 @@ class Autopilot:
         check_leader(self._server)
         successor = self.successor() if to is None else to
         if successor is None:
-            raise Unavailable("no other voter is alive and has the right state; leadership stays")
-        if successor not in self._members.voters:
-            raise ValueError(
-                f"{successor!r} is not a voter; there are: {', '.join(self._members.voters)}"
-            )
+            raise Unavailable("no other voter can take over: none is alive with a consistent state")
+        voters = self._members.voters
+        if successor not in voters:
+            raise ValueError(f"{successor!r} is not a voter; the voters are: {', '.join(voters)}")
         try:
             with trio.fail_after(TRANSFER_SECONDS_MAX):
                 await self._server.transfer_leadership(successor)
         except (quorum.errors.ChangeRefused, trio.TooSlowError) as error:
             raise Unavailable(
-                f"leadership was not handed to {successor}: {reason_of(error)}"
+                f"leadership was not transferred to {successor}: {reason_of(error)}"
             ) from error
         return successor
 
@@ -208,8 +207,8 @@ class Autopilot:
         This is the live voter with the longest log, among those whose state has not diverged.
         """
         statistics = self._server.statistics()
-        voters = statistics.members.voters
-        eligible = (set(voters) & self._agents.servers.keys()).difference(statistics.diverged)
+        live_voters = set(statistics.members.voters) & self._agents.servers.keys()
+        eligible = live_voters.difference(statistics.diverged)
         candidates = [(index, name) for name, index in statistics.match if name in eligible]
         if not candidates:
             return None
@@ -248,12 +247,10 @@ class Autopilot:
         healthy = {server.name for server in servers if server.healthy}
         healthy_voters = healthy & measured_voters & set(members.voters)
         majority = len(members.voters) // 2 + 1
-        expected_servers = max(config.voters_min, len(members.everyone))
-        expected_voters = min(expected_servers, SERVERS_MAX)
         return HealthReport(
             healthy=not self._agents.conflicting and healthy.issuperset(members.everyone),
             failure_tolerance=len(healthy_voters) - majority,
-            tolerance_expected=_expected_tolerance(expected_voters),
+            tolerance_expected=_expected_tolerance(len(members.everyone), config.voters_min),
             servers=servers,
             conflicting=self._agents.conflicting,
         )
@@ -264,13 +261,16 @@ class Autopilot:
         """Return the report on one server. `problem` is empty if its probe found none."""
         now = trio.current_time()
         changed_at = self._tracker.since(name)
-        stable = 0.0
+        stable_seconds = 0.0
         if self._server.is_leader and changed_at is not None:
-            stable = now - changed_at
-        match_indexes = {**dict(statistics.match), self._server.name: statistics.last_index}
-        contact_times = {**dict(statistics.contacts), self._server.name: now}
+            stable_seconds = now - changed_at
+
+        match_indexes = dict(statistics.match) | {self._server.name: statistics.last_index}
+        contact_times = dict(statistics.contacts) | {self._server.name: now}
+        match_index = match_indexes.get(name)
         # Until a server has answered, its contact time is only when the leader began to send.
-        has_answered = bool(match_indexes.get(name))
+        has_answered = match_index is not None and match_index > 0
+
         if problem and self._is_dead_voter(name):
             problem = _describe_dead_voter(name)
         return ServerHealth(
@@ -281,35 +281,43 @@ class Autopilot:
             voter=statistics.members.is_voter(name),
             learner=name in statistics.members.learners,
             healthy=not problem,
-            stable=stable,
+            stable=stable_seconds,
             contact=now - contact_times[name] if has_answered else None,
-            last_index=match_indexes.get(name),
+            last_index=match_index,
             term=statistics.term if has_answered else None,
             problem=problem,
         )
 
     def outage(self) -> str:
         """Describe why there is no leader: for how long, who votes, and why some cannot."""
-        now = trio.current_time()
-        if self._server.leader is not None:
-            qualifier = " that a majority confirms"  # Raft has not noticed the outage yet
-        elif self._leader_lost_at is None:
-            qualifier = f" since this one started {now - self._started_at:.0f} s ago"
-        else:
-            qualifier = f" for {now - self._leader_lost_at:.0f} s"
-        voters = self._members.voters
-        reasons = {name: self._why_cannot_vote(name) for name in voters}
-        missing = ", ".join(f"{name} {reason}" for name, reason in reasons.items() if reason)
-        voter_names = ", ".join(voters) or "unknown"
+        voter_names = ", ".join(self._members.voters) or "unknown"
         parts = [
-            f"the servers have had no leader{qualifier}",
+            self._describe_time_without_leader(),
             f"voters: {voter_names}",
-            missing or "all of them respond, so they should elect one soon",
+            self._describe_missing_votes(),
         ]
         diagnosis = self._describe_quorum_loss() or self._own_status.exclusion
         if diagnosis:
             parts.append(diagnosis)
         return "; ".join(parts)
+
+    def _describe_time_without_leader(self) -> str:
+        """Say for how long there has been no leader, as far as this server knows."""
+        no_leader = "the servers have had no leader"
+        if self._server.leader is not None:  # Raft has not noticed the outage yet
+            return f"{no_leader} that a majority confirms"
+        now = trio.current_time()
+        if self._leader_lost_at is None:
+            return f"{no_leader} since this one started {now - self._started_at:.0f} s ago"
+        return f"{no_leader} for {now - self._leader_lost_at:.0f} s"
+
+    def _describe_missing_votes(self) -> str:
+        """List the voters that cannot vote, each with the reason."""
+        reasons = {name: self._why_cannot_vote(name) for name in self._members.voters}
+        problems = [f"{name} {reason}" for name, reason in reasons.items() if reason]
+        if not problems:
+            return "all of them respond, so they should elect one soon"
+        return ", ".join(problems)
 
     def _amend_statistics(
         self, statistics: quorum.lowlevel.Statistics
@@ -335,16 +343,16 @@ class Autopilot:
 
     def _majority_without_data(self, members: quorum.lowlevel.Members) -> tuple[str, ...]:
         """Return the voters that are back with empty disks, if the others are not a majority."""
-        empty = tuple(
+        empty_voters = tuple(
             name
             for name in members.voters
             if self._is_alive(name) and not self._servers[name].metadata.in_raft
         )
-        others_are_majority = 2 * len(empty) < len(members.voters)
+        others_are_majority = 2 * len(empty_voters) < len(members.voters)
         is_bootstrapping = not members.cluster_id  # then no voter has had any data to lose
         if others_are_majority or is_bootstrapping:
             return ()
-        return empty
+        return empty_voters
 
     def _why_cannot_vote(self, name: str) -> str:
         """Return why a voter cannot vote according to gossip, or an empty string if it can."""
@@ -387,7 +395,9 @@ class Autopilot:
 
     def _log_dead_voters(self) -> None:
         """Warn about each dead voter, because only an operator can tell whether it will return."""
-        dead = sorted(filter(self._is_dead_voter, self._server.statistics().silent))
+        silent = self._server.statistics().silent
+        dead = sorted(name for name in silent if self._is_dead_voter(name))
+        # Keep the outages that continue, because they rate-limit the warnings.
         self._voter_outages = {name: self._voter_outages.get(name, Outage()) for name in dead}
         for name, outage in self._voter_outages.items():
             reason = _describe_dead_voter(name)
@@ -415,12 +425,16 @@ class Autopilot:
         async with trio.open_nursery() as nursery:
             for name in problems:
                 nursery.start_soon(ask, name)
-        if self._server.term != self._tracked_term:  # a new leader measures again
+        self._record_health(problems)
+        return problems
+
+    def _record_health(self, problems: Mapping[str, str]) -> None:
+        """Tell the tracker which servers are healthy. Its measurements restart in each term."""
+        if self._server.term != self._tracked_term:
             self._tracked_term = self._server.term
             self._tracker = HealthTracker()
-        healthy = {name: not problem for name, problem in problems.items()}
-        self._tracker.note(healthy, now=trio.current_time())
-        return problems
+        health = {name: not problem for name, problem in problems.items()}
+        self._tracker.note(health, now=trio.current_time())
 
     async def _probe_readiness(self, name: str) -> str:
         """Return why a server is not ready, or an empty string if it is."""
@@ -460,14 +474,17 @@ class Autopilot:
             if commands is None:
                 continue
             if missing := required.difference(commands):
-                reason = _describe_missing_commands(name, missing)
-                exclusions[name] = reason
-                if reason != self._own_status.excluded_servers.get(name):
-                    log_event(ERROR, "commands_missing", "autopilot: %(reason)s", reason=reason)
+                exclusions[name] = _describe_missing_commands(name, missing)
+                self._log_new_exclusion(name, exclusions[name])
             else:
                 compatible.add(name)
         self._own_status.excluded_servers = exclusions
         return compatible
+
+    def _log_new_exclusion(self, name: str, reason: str) -> None:
+        """Log why a server is excluded, unless the previous check found the same reason."""
+        if reason != self._own_status.excluded_servers.get(name):
+            log_event(ERROR, "commands_missing", "autopilot: %(reason)s", reason=reason)
 
     async def _commands_of_all_voters(self) -> set[str]:
         """Return the commands that all voters have.
@@ -503,6 +520,7 @@ class Autopilot:
             for name, problem in problems.items()
             if problem.endswith((NO_RESPONSE, ADDRESS_TAKEN))
         }
+        names = sorted({*statistics.members.everyone, *self._servers})
         return {
             name: ServerState(
                 self._gossip_status(name),
@@ -513,7 +531,7 @@ class Autopilot:
                 is_responsive=name not in unresponsive,
                 is_missing_commands=name not in compatible,
             )
-            for name in sorted({*statistics.members.everyone, *self._servers})
+            for name in names
         }
 
     @property
@@ -562,10 +580,10 @@ class Autopilot:
             Indeterminate: the change was not confirmed within `CHANGE_SECONDS_MAX`.
 
         """
-        expected = self._server.statistics().members_index
+        current_index = self._server.statistics().members_index
         try:
             with trio.fail_after(CHANGE_SECONDS_MAX):
-                return await self._server.change_members(members, expected=expected)
+                return await self._server.change_members(members, expected=current_index)
         except quorum.errors.ChangeRefused as error:
             raise Unavailable(f"the servers cannot be changed now: {error.reason}") from error
         except trio.TooSlowError:
@@ -574,8 +592,10 @@ class Autopilot:
             ) from None
 
 
-def _expected_tolerance(voters: int) -> int:
-    """Return how many failures a cluster with this number of voters should tolerate."""
+def _expected_tolerance(server_count: int, voters_min: int) -> int:
+    """Return how many failures a cluster should tolerate once all expected servers are voters."""
+    expected_servers = max(voters_min, server_count)
+    voters = min(expected_servers, SERVERS_MAX)
     if voters == 2:
         return 1  # two voters tolerate none, and should always be reported as too few
     return (voters - 1) // 2

@@ -118,7 +118,8 @@ def needs(*wanted: Need | NeedsOf) -> Callable[[F], F]:
     def needs_of_call(owner: object, arguments: Mapping[str, Any]) -> list[Need]:
         required = list(fixed)
         for function, names in functions:
-            result = function(owner, **{name: arguments[name] for name in names})
+            named_arguments = {name: arguments[name] for name in names}
+            result = function(owner, **named_arguments)
             if isinstance(result, Need):
                 required.append(result)
             else:
@@ -127,11 +128,12 @@ def needs(*wanted: Need | NeedsOf) -> Callable[[F], F]:
 
     def declare(method: F) -> F:
         used_names = {name for _, names in functions for name in names}
-        unknown = sorted(used_names - inspect.signature(method).parameters.keys())
+        parameters = inspect.signature(method).parameters
+        unknown = sorted(used_names - parameters.keys())
         if unknown:
             raise TypeError(
-                f"the needs of {method.__qualname__} name {unknown[0]!r}, which is none of its "
-                f"parameters"
+                f"the needs of {method.__qualname__} name {unknown[0]!r}, which is not one of "
+                f"its parameters"
             )
         method.__dict__["needs"] = needs_of_call
         return method
@@ -157,7 +159,7 @@ def needs_of(method: Callable[..., Any], owner: object, arguments: Mapping[str, 
 def _is_built_in(method: Callable[..., Any], owner: object) -> bool:
     """Return whether a method is built in, rather than written by the application.
 
-    It is if a class of `catalog` defines it, or if its owner sets the attribute `is_built_in`.
+    A method is built in if a class of `catalog` defines it, or if its owner sets `is_built_in`.
     """
     our_classes = (cls for cls in type(owner).__mro__ if cls.__module__.startswith("catalog."))
     is_ours = any(getattr(cls, method.__name__, None) is method for cls in our_classes)

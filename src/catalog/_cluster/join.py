@@ -96,23 +96,26 @@ async def _join_with_retries(
     deadline = trio.current_time() + config.retry_join
     outage = Outage()
     retry_delays = pauses(*RETRY_SECONDS, random)
-    while (problem := await _try_to_join(gossip, seeds, may_be_first=config.server)) is not None:
+    while True:
+        problem = await _try_to_join(gossip, seeds, may_be_first=config.server)
+        if problem is None:
+            return
         if mismatch := await describe_foreign_seed(config, connections, seeds):
             raise StartError(mismatch)
-        where = ", ".join(map(seed_text, seeds))
+        seed_list = ", ".join(map(seed_text, seeds))
         is_alone = len(gossip.members) == 1  # another agent may have joined this one meanwhile
         if is_alone and trio.current_time() >= deadline:
             raise StartError(
-                f"no agent answers at {where}: start an agent there first, and check that its "
-                f"cluster is {config.cluster!r} and its data centre {config.datacenter!r}, and "
-                f"that both have the same secret, if any ({problem})"
+                f"no agent answers at {seed_list}: start an agent there first. Check that its "
+                f"cluster is {config.cluster!r}, that its data centre is {config.datacenter!r}, "
+                f"and that both agents have the same secret, if any ({problem})"
             )
         if outage.failed(problem, trio.current_time()):
             text = (
-                "no agent answers yet at %(seeds)s, or it has another secret; "
+                "no agent answers yet at %(seeds)s, or the agent there has a different secret; "
                 "trying again (%(error)s)"
             )
-            log_event(INFO, "join_waits", text, seeds=where, error=problem)
+            log_event(INFO, "join_waits", text, seeds=seed_list, error=problem)
         await trio.sleep(next(retry_delays))
 
 
@@ -169,18 +172,21 @@ class InboundGossipFilter:
 
     async def run(self) -> None:
         """After each inbound call, ask the known members for the cluster ID, until it is known."""
-        agents = self._agents
-        while not agents.identity.id:
+        while not self._agents.identity.id:
             await self._was_called.wait()
             self._was_called = trio.Event()
-            others = [
-                agent for agent in agents.known.values() if agent.alive and agent is not agents.me
-            ]
-            servers = [agent for agent in others if agent.server]
-            asked = servers or others
-            addresses = {agent.name: agent.address for agent in asked}
-            await try_to_rejoin(self._gossip, addresses, timeout=ANSWER_SECONDS)
+            await try_to_rejoin(self._gossip, self._members_to_ask(), timeout=ANSWER_SECONDS)
             await trio.sleep(ASK_INTERVAL_SECONDS)
+
+    def _members_to_ask(self) -> dict[str, rumor.Address]:
+        """Return the addresses of the other live servers, or of the clients if there are none."""
+        agents = self._agents
+        others = [
+            agent for agent in agents.known.values() if agent.alive and agent is not agents.me
+        ]
+        servers = [agent for agent in others if agent.server]
+        chosen = servers or others
+        return {agent.name: agent.address for agent in chosen}
 
 
 async def describe_foreign_seed(
@@ -200,7 +206,7 @@ async def describe_foreign_seed(
         if datacenter is not None and datacenter != config.datacenter:
             return (
                 f"the agent at {seed_text(seed)} belongs to data centre {datacenter!r}, "
-                f"this one to {config.datacenter!r}. {OTHER_DATACENTERS}"
+                f"but this agent belongs to {config.datacenter!r}. {OTHER_DATACENTERS}"
             )
     return None
 

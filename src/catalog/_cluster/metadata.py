@@ -81,15 +81,11 @@ class AgentMetadata:
         if self.access_control:
             meta["acl"] = "1"
         meta |= {USER_PREFIX + key: text for key, text in self.meta.items()}
+        # The version is optional, so that settings that fit in 0.11 do not prevent an upgrade.
         with_version = dict(meta)
         if self.version:
             with_version["v"] = self.version
-        try:
-            encode_meta(with_version)
-        except rumor.TooLarge:
-            # Omit the version, so that settings that fit in 0.11 do not prevent an upgrade.
-            return meta
-        return with_version
+        return with_version if _fits_in_gossip(with_version) else meta
 
     @classmethod
     def from_meta(cls, meta: Mapping[str, str]) -> Self:
@@ -124,6 +120,15 @@ class AgentMetadata:
             ) from error
 
 
+def _fits_in_gossip(meta: dict[str, str]) -> bool:
+    """Return whether metadata is within gossip's size limit."""
+    try:
+        encode_meta(meta)
+    except rumor.TooLarge:
+        return False
+    return True
+
+
 def describe_kinds(name: str, kind: str, other: str, other_kind: str) -> str:
     """Explain why two servers of different kinds cannot be in one cluster."""
     return (
@@ -135,8 +140,8 @@ def describe_kinds(name: str, kind: str, other: str, other_kind: str) -> str:
 def describe_unprotected(name: str, other: str) -> str:
     """Explain why the server `name`, which has no access control, may not join `other`."""
     return (
-        f"{name} has no access control, unlike {other}, so it would answer everybody: start it "
-        f"with the same `acl` settings"
+        f"{name} has no access control, unlike {other}, so it would accept any request: start "
+        f"it with the same `acl` settings"
     )
 
 

@@ -156,9 +156,9 @@ async def test_leadership_is_transferred_and_peers_are_removed_by_request(agents
         return [to] == [peer.name for peer in report.peers if peer.leader]
 
     await eventually(leads)
-    with pytest.raises(ValueError, match="there are: s1, s2, s3"):
+    with pytest.raises(ValueError, match="the voters are: s1, s2, s3"):
         await client.call(Operator.transfer_leadership, "c1")
-    with pytest.raises(ValueError, match="there are: s1, s2, s3"):
+    with pytest.raises(ValueError, match="its servers are: s1, s2, s3"):
         await client.call(Operator.remove_peer, "c1")
     await agents.crash(leader)
     await client.call(Operator.remove_peer, leader)

@@ -89,7 +89,7 @@ async def test_the_rules_of_autopilot_are_shown_and_changed(run: Run) -> None:
 async def test_an_impossible_request_is_reported_in_one_line(run: Run) -> None:
     """The status is 1, and the line lists the valid choices."""
     for line, says in (
-        (("operator", "remove", "n9"), "there are: n1"),
+        (("operator", "remove", "n9"), "its servers are: n1"),
         (("operator", "remove", "n1"), "the only voter"),
         (("operator", "transfer"), "no other voter"),
         (("reload",), "no configuration file"),

@@ -282,7 +282,7 @@ async def test_unreachable_data_centres_delay_nothing(agents, unused_address):
 async def test_agents_of_two_data_centres_do_not_gossip(agents, pair):
     """Joining another data centre by its LAN address gives an explanatory error."""
     home, away = pair
-    says = "belongs to data centre 'a', this one to 'b'.* join by retry_join_wan"
+    says = "belongs to data centre 'a', but this agent belongs to 'b'.* join by retry_join_wan"
     with pytest.raises(StartError, match=says):
         async with agents.open("c1", datacenter="b", join=[home.address], retry_join=30.0):
             pass
