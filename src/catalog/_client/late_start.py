@@ -43,7 +43,7 @@ class LateStart:
             raise self._error
 
     async def write_unless_outage(self, write: Callable[[], Awaitable[None]]) -> None:
-        """Make a block's first write now. In an outage, return, so that the block writes later."""
+        """Attempt a block's first write. In an outage, return normally: the block retries later."""
         await self._first_attempt_ended.wait()  # a slow link is not an outage
         is_connected = self._error is None
         if is_connected:
@@ -56,20 +56,27 @@ class LateStart:
         for pause in pauses(BACKOFF_MIN, BACKOFF_MAX, self._remote.random):
             try:
                 await self._remote.start(wait=False, tries=1)
-                self._error = None
-                break
             except QuorumError as error:
                 self._error = error
-                should_log = outage.failed(type(error.__cause__).__name__, trio.current_time())
-                if should_log:
-                    text = "this program runs without the registry, and keeps trying: %(error)s"
-                    log_event(WARNING, "not_connected", text, error=str(error))
+                _log_failed_attempt(outage, error)
+            else:
+                self._error = None
+                break
             finally:
                 self._first_attempt_ended.set()
             await trio.sleep(pause)
         has_recovered = outage.ended()
         if has_recovered:
             log_event(WARNING, "connected_late", "this program has reached the registry")
+
+
+def _log_failed_attempt(outage: Outage, error: QuorumError) -> None:
+    """Warn about a failed connection attempt. `outage` limits how often the warning repeats."""
+    kind = type(error.__cause__).__name__
+    should_log = outage.failed(kind, trio.current_time())
+    if should_log:
+        text = "this program runs without the registry, and keeps trying: %(error)s"
+        log_event(WARNING, "not_connected", text, error=str(error))
 
 
 def _is_rejection(error: QuorumError) -> bool:
