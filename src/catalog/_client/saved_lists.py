@@ -72,10 +72,11 @@ class InstancesCodec:
 
     def encode(self, instances: Instances, /) -> object:
         """Return the instances without the credentials of their checks."""
-        rows = (
-            evolve_unchecked(row, service=row.service.without_credentials()) for row in instances
-        )
-        return self._form.plain(tuple(rows))
+        redacted = []
+        for instance in instances:
+            service = instance.service.without_credentials()
+            redacted.append(evolve_unchecked(instance, service=service))
+        return self._form.plain(tuple(redacted))
 
     def decode(self, saved: Any, /) -> Instances:
         """See `Codec.decode`."""
@@ -92,13 +93,15 @@ class SavedList(Generic[T]):
         """False once an answer has arrived, or the file was tried."""
         self._directory = directory
         self._codec = codec
-        self._key = repr((FORMAT, directory.settings, datacenter, query, token)).encode()
+        key_parts = (FORMAT, directory.settings, datacenter, query, token)
+        self._key = repr(key_parts).encode()
         self._has_answer = False
         self._answer: T | None = None
         """The argument of the last `save`, if `_has_answer`."""
         self._overdue_at: float | None = None
         """When the first read is overdue; `None` until it begins."""
-        self._load_once = cache(partial(directory.load, self._key, codec))
+        load_file = partial(directory.load, self._key, codec)
+        self._load_once = cache(load_file)
         self._load_lock = threading.Lock()
 
     async def read_or_load(self, read: Callable[[], Awaitable[None]], reader: str) -> T | None:
@@ -151,6 +154,10 @@ class SavedList(Generic[T]):
             self._has_answer = True
             self._answer = answer
             self._directory.save(self._key, answer, self._codec)
+
+    def delete(self) -> None:
+        """Schedule the file to be deleted, because the saved answer is no longer valid."""
+        self.save(None)
 
 
 class ListDirectory:
@@ -232,20 +239,24 @@ class ListDirectory:
             raise ValueError(f"{file.name} no longer fits its type, {error!r:.200}") from error
 
     def _write_pending(self) -> None:
-        """Write the lists. Those that fail stay pending, for the next write or the last one."""
+        """Write the pending lists, unless an earlier write is still stuck on the disk."""
         has_lock = self._write_lock.acquire(timeout=CLOSE_SECONDS)
-        if not has_lock:  # the disk hangs
+        if not has_lock:
             return
         try:
             for key in list(self._pending):
-                answer, codec = self._pending.pop(key)
-                try:
-                    self._write(key, answer, codec)
-                except Exception as error:  # noqa: BLE001 - a user's hook may raise anything
-                    self._pending.setdefault(key, (answer, codec))
-                    self._warn_once(error)
+                self._write_or_requeue(key)
         finally:
             self._write_lock.release()
+
+    def _write_or_requeue(self, key: bytes) -> None:
+        """Write one pending list. If that fails, queue it again, unless a newer one has arrived."""
+        answer, codec = self._pending.pop(key)
+        try:
+            self._write(key, answer, codec)
+        except Exception as error:  # noqa: BLE001 - a user's hook may raise anything
+            self._pending.setdefault(key, (answer, codec))
+            self._warn_once(error)
 
     def _write(self, key: bytes, answer: T | None, codec: Codec[T]) -> None:
         """Replace a list's file, or delete it if `answer` is `None`."""
@@ -260,7 +271,8 @@ class ListDirectory:
             return
         body = cbor2.dumps([self._identity.id, codec.encode(answer)])
         self._path.mkdir(mode=0o700, parents=True, exist_ok=True)
-        write_durably(file, _sign(key, body) + body, mode=0o600, shared=True)
+        signature = _sign(key, body)
+        write_durably(file, signature + body, mode=0o600, shared=True)
         if is_new:
             self._delete_excess_files()
 
@@ -268,11 +280,12 @@ class ListDirectory:
         """Delete the oldest files beyond `FILES_MAX`. New tokens and crashes leave files behind."""
         name_pattern = "[0-9a-f]" * NAME_DIGITS
         files = list(self._path.glob(f"{name_pattern}{SUFFIX}*"))  # includes temporary files
-        if len(files) > FILES_MAX:
-            with suppress(FileNotFoundError):  # another process is doing the same
-                oldest_first = sorted(files, key=lambda file: file.stat().st_mtime_ns)
-                for file in oldest_first[:-FILES_MAX]:
-                    file.unlink()
+        if len(files) <= FILES_MAX:
+            return
+        with suppress(FileNotFoundError):  # another process is deleting the same files
+            oldest_first = sorted(files, key=lambda file: file.stat().st_mtime_ns)
+            for file in oldest_first[:-FILES_MAX]:
+                file.unlink()
 
     def _warn_once(self, error: Exception) -> None:
         if self._warnings.is_new("cache_failed"):

@@ -42,15 +42,24 @@ class SavedWatch(AsyncIterator[T], Generic[T]):
         """Return the next result, or the saved one if the first answer is overdue."""
         if self._saved is None:
             return await anext(self._watch)
-        read = partial(self._read, self._saved)
         if self._saved.may_use_file:
-            loaded = await self._saved.read_or_load(read, f"watch of {self._name}")
-            if loaded is not None:
-                self._from_disk = True
-                result: T = loaded.result
-                return result
-        elif not self._unread:
-            await read()
+            return await self._first_result(self._saved)
+        if not self._unread:
+            await self._read(self._saved)
+        return self._take_unread()
+
+    async def _first_result(self, saved: SavedList[quorum.lowlevel.SeenResult]) -> T:
+        """Return the first answer, or the saved result if that answer is overdue."""
+        read = partial(self._read, saved)
+        loaded = await saved.read_or_load(read, f"watch of {self._name}")
+        if loaded is None:  # the read has completed
+            return self._take_unread()
+        self._from_disk = True
+        result: T = loaded.result
+        return result
+
+    def _take_unread(self) -> T:
+        """Return the answer that `_read` has received."""
         self._from_disk = False
         return self._unread.pop()
 
@@ -64,7 +73,7 @@ class SavedWatch(AsyncIterator[T], Generic[T]):
         except Unavailable:  # the client is closed
             raise
         except Exception:  # the servers have answered with an error, so the saved result is invalid
-            saved.save(None)
+            saved.delete()
             raise
         saved.save(quorum.lowlevel.SeenResult(result))  # a copy, as the caller may modify it
         self._unread.append(result)
