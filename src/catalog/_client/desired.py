@@ -138,7 +138,7 @@ class Desired(Generic[V]):
         self._outage.ended()
 
     async def run(self) -> None:
-        """Write the value whenever it is due, until cancelled."""
+        """Write the value whenever the registry may lack it, until cancelled."""
         while True:
             # Even a refusal is retried, because the rule or permission that caused it may change.
             await self.settle(retry_on=(Exception,))
@@ -155,8 +155,9 @@ class Desired(Generic[V]):
             except retry_on as error:
                 self.problem = reason_of(error)
                 self._log_failure(error)
-                # The pause includes the attempt, which may have dialed for seconds.
-                with trio.move_on_at(started_at + next(pauses)):
+                # The pause counts from the start of the attempt, which may have taken seconds.
+                retry_at = started_at + next(pauses)
+                with trio.move_on_at(retry_at):
                     await self._wakeup.wait()
                 await self._before_retry()
             self._wakeup = trio.Event()
@@ -183,8 +184,8 @@ class Desired(Generic[V]):
     async def _fall_back(self, refused: _Version[V], refusal: Exception) -> None:
         """Restore the former value, so that a bad update does not cost the block its registration.
 
-        If that is refused too, as for a token that is not valid yet, the update is not to blame.
-        The error is then raised, and the update stays wanted.
+        If the former value is refused too, the cause lies elsewhere, such as in a token that is not
+        valid yet. The error is then raised, and the update will be retried.
         """
         await self._store(self._accepted, is_update=False)
         if self._wanted is refused:

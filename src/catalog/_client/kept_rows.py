@@ -114,15 +114,17 @@ class KeptRow(Generic[Row]):
         """Why the row may currently be missing, or an empty string while it is held."""
         if self.seconds_left() > 0:
             return ""
-        if self._final_reason is not None:
-            reason = self._final_reason
-        elif self._has_hold.is_set():
-            cause = self._renewal.problem or PAUSED_REASON
-            reason = f"it was not renewed in time: {cause}"
-        else:
-            reason = self._desired.problem
         name = f"row {self.key!r} of {self._command.__qualname__}" if self.key else self._name
-        return f"{name} is not kept; {reason}"
+        return f"{name} is not kept; {self._explain_loss()}"
+
+    def _explain_loss(self) -> str:
+        """Return why the row's lease has run out."""
+        if self._final_reason is not None:
+            return self._final_reason
+        if self._has_hold.is_set():
+            cause = self._renewal.problem or PAUSED_REASON
+            return f"it was not renewed in time: {cause}"
+        return self._desired.problem
 
     def check(self) -> None:
         """Raise `RowLost` if the row is `lost`. Threads must poll this in an exclusive block."""
@@ -151,7 +153,7 @@ class KeptRow(Generic[Row]):
         has_expired_unnoticed = bool(self.lost) and not self._desired.has_problem
         if has_expired_unnoticed:
             self._desired.mark_in_doubt(self.lost)
-        if self._desired.has_problem:  # the caller need not wait for one more attempt to fail
+        if self._desired.has_problem:  # leave the write to the retry loop, rather than wait for it
             self._desired.defer(row)
             await trio.lowlevel.checkpoint()
             return False
@@ -223,7 +225,7 @@ class KeptRow(Generic[Row]):
         self._renewal.lose()
 
     def _note_removal(self) -> None:
-        """Record that the servers no longer have this block's hold, and have it written again."""
+        """Record that the servers no longer have this block's hold, and schedule a rewrite."""
         self._has_hold = trio.Event()
         self._renewal.lose()
         self._desired.mark_in_doubt(REMOVED_REASON)
@@ -238,18 +240,22 @@ class KeptRow(Generic[Row]):
         try:
             async with background_tasks() as nursery:
                 nursery.start_soon(self._desired.run)
-                while True:
-                    await self._has_hold.wait()
-                    event_before_renewal = self._has_hold
-                    await self._renewal.run()
-                    if self._is_permanently_lost:
-                        return
-                    # A write may have noticed the removal first, which replaces the event.
-                    is_removal_noted = self._has_hold is not event_before_renewal
-                    if not is_removal_noted:
-                        self._note_removal()
+                await self._renew_each_hold()
         finally:
             self._end(ENDED_REASON)
+
+    async def _renew_each_hold(self) -> None:
+        """Renew the current hold, and each one that replaces it, until the row is lost for good."""
+        while True:
+            await self._has_hold.wait()
+            event_before_renewal = self._has_hold
+            await self._renewal.run()
+            if self._is_permanently_lost:
+                return
+            # A write may have noticed the removal first, in which case it has replaced the event.
+            is_removal_noted = self._has_hold is not event_before_renewal
+            if not is_removal_noted:
+                self._note_removal()
 
     async def _write(self, row: Row, /, *, is_update: bool) -> None:
         """Change the row if this block holds it, or else acquire a hold.
@@ -268,14 +274,14 @@ class KeptRow(Generic[Row]):
             raise Unavailable(REMOVED_REASON)
 
     async def _change(self, row: Row) -> bool:
-        """Change the row under the current hold. If that is gone, note it and return false."""
+        """Update the row. If the hold is gone, record its removal and return false."""
         try:
             await self._send(row, is_new_hold=False)
         except Refused as refused:
             if refused.code != NOT_HELD:
                 raise
-            is_removal_news = self._has_hold.is_set() and not self._is_permanently_lost
-            if is_removal_news:
+            is_loss_known = not self._has_hold.is_set() or self._is_permanently_lost
+            if not is_loss_known:
                 self._note_removal()
             return False
         return True
@@ -301,6 +307,7 @@ class KeptRow(Generic[Row]):
         if was_never_held:
             name = self._command.__qualname__
             raise Refused(f"the row is not there: {name} must pass it to `KeptTable.hold`")
+        # The write was so slow that the hold has already expired, or may expire before its renewal.
         if hold is None or elapsed > SLOW_WRITE_FRACTION * hold.ttl:
             raise Unavailable("the servers answer slowly")
         self.key = hold.key
@@ -309,11 +316,12 @@ class KeptRow(Generic[Row]):
 
     async def _send(self, row: Row, *, is_new_hold: bool) -> None:
         """Send the block's command as a new attempt, which supersedes any delayed one."""
-        self._holder = evolve(self._holder, attempt=self._holder.attempt + 1, begins=is_new_hold)
+        attempt = self._holder.attempt + 1
+        self._holder = evolve(self._holder, attempt=attempt, begins=is_new_hold)
         await self._servers().do(self._command, row, self._holder)
 
     async def _wait_for_rival(self) -> None:
-        """If another block's hold has made the last attempt fail, wait until it is gone."""
+        """If the last attempt failed because of another block's hold, wait until it is gone."""
         rival = self._rival
         if rival is not None:
             self._rival = None
@@ -374,7 +382,7 @@ class ExclusiveRow(Leased, KeptRow[Row]):
                     yield self
                 self.check()
         finally:
-            wait_seconds = 0.0 if self.lost else RELEASE_SECONDS
+            wait_seconds = 0.0 if self.lost else RELEASE_SECONDS  # report a loss without delay
             self._end(ENDED_REASON)
             self._block_ended.set()
             # A block in another thread may still run, so nobody may get the row before it expires.
@@ -402,7 +410,8 @@ class ExclusiveRow(Leased, KeptRow[Row]):
         """
         for pause in self._new_pauses():
             with suppress(QuorumError):
-                await self._wait_for_release(quorum.caller_of(self._holder.id))
+                fingerprint = quorum.caller_of(self._holder.id)
+                await self._wait_for_release(fingerprint)
                 # The watch may be on a server that has not applied the acquisition yet.
                 hold = await self._find_hold()
                 if hold is None:

@@ -79,6 +79,11 @@ class _Request:
     error: QuorumError | None = None
     ended: trio.Event = Factory(trio.Event)
 
+    @property
+    def is_full(self) -> bool:
+        """True if the request has as many renewals as a server accepts."""
+        return len(self.items) >= RENEWALS_MAX
+
 
 class RelayClient:
     """Sends the calls of `Relay` for one connection.
@@ -177,14 +182,14 @@ class RelayClient:
     # Requests.
 
     def _request_for(self, token: str, ttl: float) -> _Request:
-        """Return a request that has room for one more renewal. Start one if necessary.
+        """Return a request that has room for one more renewal, and start a new one if necessary.
 
         `ttl` is the TTL of that renewal. Raises `NoServers` if the client is closed.
         """
         if self._nursery.cancel_scope.cancel_called:
             raise NoServers("this client is closed")
         request = self._open_requests.get(token)
-        if request is None or len(request.items) >= RENEWALS_MAX:
+        if request is None or request.is_full:
             request = _Request(token, ttl)
             self._open_requests[token] = request
             self._nursery.start_soon(self._gather_and_send, request)
@@ -211,18 +216,23 @@ class RelayClient:
         """Send a request, and return the items that the server has renewed."""
         claims = [item for item in request.items if isinstance(item, Renewal)]
         holder_ids = [item for item in request.items if isinstance(item, str)]
-        arguments = claims, holder_ids, self._max_delay(request.ttl)
+        max_delay = self._max_delay(request.ttl)
+        arguments = claims, holder_ids, max_delay
         call = call_of(Relay.renew, arguments, {}, request.token)
         try:
             claim_results, hold_results = await self._send_until_timeout(call, request.ttl)
         except ProtocolError:  # a client agent, or a server of 0.11
             return set()
-        self.answered_at = trio.current_time()
-        self._stay_until = self.answered_at
-        self._stay_seconds = STAY_SECONDS_MIN
+        self._note_answer()
         renewed_claims = compress(claims, claim_results)
         renewed_holds = compress(holder_ids, hold_results)
         return {*renewed_claims, *renewed_holds}
+
+    def _note_answer(self) -> None:
+        """Record that a server has answered, and reset the backoff between changes of server."""
+        self.answered_at = trio.current_time()
+        self._stay_until = self.answered_at
+        self._stay_seconds = STAY_SECONDS_MIN
 
     def _max_delay(self, ttl: float) -> float:
         """Return how many seconds the server may delay a request, to batch it with others."""
@@ -259,9 +269,9 @@ class RelayClient:
         raise failure
 
     async def _send_once(self, call: AgentCall, ttl: float) -> Any:
-        """Send a call to the preferred server. Leave that server if it is silent or leaderless.
+        """Send a call to the preferred server. If it is silent or leaderless, prefer another one.
 
-        `ttl` is the TTL of what the call keeps alive. It determines how long a silence may last.
+        `ttl` is the TTL of the claim or hold, and determines how long the server may stay silent.
         """
         patience = self._silence_limit(ttl)
         address = await self._connections.reach(self._preferred_addresses())
@@ -271,7 +281,8 @@ class RelayClient:
             self._leave(address)
             raise
         except NoLeader:
-            if trio.current_time() >= self._stay_until:
+            may_leave = trio.current_time() >= self._stay_until
+            if may_leave:
                 self._leave(address)
             raise
 

@@ -96,13 +96,13 @@ class ServiceBlock:
 
         With `late_start`, the block is entered even if an outage prevents the first write.
         """
-        write = partial(self._desired.settle, retry_on=())
+        write_without_retry = partial(self._desired.settle, retry_on=())
         try:
             async with background_task(self._nursery, self._watch_claim):
                 if late_start is None:
-                    await write()
+                    await write_without_retry()
                 else:
-                    await late_start.write_unless_outage(write)
+                    await late_start.write_unless_outage(write_without_retry)
                 async with background_task(self._nursery, self._desired.run):
                     yield new_listing(self._index, self._is_connected)
         finally:
@@ -114,7 +114,8 @@ class ServiceBlock:
 
         In an outage this raises, but the block still writes the definition as soon as it can.
         """
-        rank = max(new_rank(), self._desired.value.rank + 1)  # the clock may have been set back
+        former_rank = self._desired.value.rank
+        rank = max(new_rank(), former_rank + 1)  # the clock may have been set back
         await self._desired.update(DesiredService(catalog, service, rank))
         return self._index
 
