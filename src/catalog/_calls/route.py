@@ -21,6 +21,8 @@ Handle: TypeAlias = "quorum.Client[Any] | quorum.Replica[Any]"
 """A client or a replica. Both have the same methods for commands, reads, watches and parts."""
 OpenStream: TypeAlias = Callable[[str], Awaitable[trio.abc.Stream]]
 
+HOME_DATACENTER: Final = ""
+"""In a call, this name means the data centre of the agent that receives the call."""
 DIAGNOSIS_SECONDS: Final = 1.0
 """The longest search for the reason why a call has failed."""
 LAN_ONLY_MESSAGE: Final = "this address is used only within its own data centre"

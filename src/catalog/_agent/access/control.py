@@ -25,10 +25,10 @@ from catalog._agent.access.agent_tokens import AgentToken, AgentTokens
 from catalog._agent.access.enforcement import EnforcementFollower, denies_by_default
 from catalog._agent.access.known_tokens import (
     ANONYMOUS_SECRET,
-    HOME_DATACENTER,
     KnownTokens,
     SavedTokens,
 )
+from catalog._calls.route import HOME_DATACENTER
 from catalog._calls.servers import Servers
 from catalog._cluster.callers import READ, WRITE, Caller, Need
 from catalog._cluster.membership import Membership

@@ -18,6 +18,7 @@ import trio
 from attrs import Factory, define
 
 import quorum
+from catalog._calls.route import HOME_DATACENTER
 from catalog._calls.servers import Servers, has_caught_up
 from catalog._cluster.config.saved_files import SavedFile
 from catalog._registry.access.part import Tokens
@@ -38,8 +39,6 @@ SAVE_SECONDS: Final = 0.25
 """The pause after each write of the file, so that changes share the next one."""
 ANONYMOUS_SECRET: Final = ""
 """The secret of a caller that presents no token."""
-HOME_DATACENTER: Final = ""
-"""The name by which `Servers.routes` knows the agent's own data centre."""
 
 
 @define(eq=False)

@@ -49,6 +49,8 @@ from quorumkit._tasks.backoff import pauses
 P = ParamSpec("P")
 T = TypeVar("T")
 
+NO_RETRY: Final = 0.0
+"""The timeout with which `Connections.send_to_any` makes only one attempt."""
 DIAL_SECONDS_MAX: Final = 3.0
 """The limit for connecting, including the handshake, but not the lookup of a name."""
 BALANCER_TRIES: Final = 3
