@@ -67,6 +67,12 @@ async def test_a_start_outside_loopback_needs_a_secret_or_tls_or_insecure(tmp_pa
     assert [] == [*tmp_path.iterdir()]
 
 
+def test_a_name_that_begins_like_a_loopback_address_needs_a_secret():
+    """It can resolve to any address."""
+    with pytest.raises(catalog.ConfigError, match="reachable from other machines"):
+        check_protection(catalog.AgentConfig("ann", bind="127.example.org:8300"))
+
+
 def test_a_secret_or_tls_or_insecure_allows_a_start_outside_loopback(monkeypatch, issue):
     """The variable is that of `quorum`."""
     for settings in ({"secret": NEW}, {"insecure": True}, issue("ann")):

@@ -82,6 +82,11 @@ def is_localhost(host: str) -> bool:
     return host.lower().rstrip(".").rpartition(".")[2] == "localhost"
 
 
+def is_loopback(host: str) -> bool:
+    """Return true if only this machine can reach a host, which is a name or an IP address."""
+    return ipaddress.ip_address(host).is_loopback if is_ip_address(host) else is_localhost(host)
+
+
 def is_srv_name(text: str) -> bool:
     """Return whether this is a DNS SRV name, such as `_gossip._tcp.example.org`."""
     return text.startswith("_") and ":" not in text

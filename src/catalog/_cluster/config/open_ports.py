@@ -7,9 +7,10 @@ from collections.abc import Iterator
 from logging import WARNING
 
 from catalog._cluster.config.addresses import parse_address
-from catalog._cluster.config.agent import AgentConfig, is_loopback
+from catalog._cluster.config.agent import AgentConfig
 from catalog._cluster.log import log_event
 from catalog.errors import ConfigError
+from quorumkit._net.addresses import is_loopback
 
 
 def check_protection(config: AgentConfig) -> None:
