@@ -161,7 +161,8 @@ class InstanceRecord:
         """Add or update a claim, and make it the newest. Only this undoes a deregistration."""
         highest_rank = self.claims[-1].rank if self.claims else 0
         newest = evolve(claim, rank=max(claim.rank, highest_rank + 1))
-        return self._without_revocation(claim.owner)._with_claim(newest)
+        record = self._without_revocation(claim.owner)
+        return record._with_claim(newest)
 
     def repeat(self, claim: Claim) -> InstanceRecord:
         """Restore a claim that the registry may have lost, without making it the newest.
@@ -180,7 +181,8 @@ class InstanceRecord:
         is_unchanged = claim.rank <= stored.rank and comparable == stored.service
         if is_unchanged:
             return self._with_claim(stored)
-        return self._with_claim(evolve(claim, rank=max(claim.rank, stored.rank)))
+        updated = evolve(claim, rank=max(claim.rank, stored.rank))
+        return self._with_claim(updated)
 
     def release(self, owner: str) -> InstanceRecord:
         """Remove the claim of a block that has exited.
@@ -208,7 +210,8 @@ class InstanceRecord:
         lost = self.claim_of(owner)
         if lost is None:
             return self
-        if lost.is_block and len(self.blocks) > 1:
+        other_blocks_remain = lost.is_block and len(self.blocks) > 1
+        if other_blocks_remain:
             return self._with_claims(claim for claim in self.claims if claim is not lost)
         return evolve(self, down_reason=reason)
 
@@ -220,18 +223,21 @@ class InstanceRecord:
         """
         if not self.down_reason:
             return self
-        living = [claim for claim in self.claims if claim.owner in owners or not claim.is_block]
-        are_all_blocks_dead = bool(self.blocks) and not any(claim.is_block for claim in living)
-        if are_all_blocks_dead:
+        survivors = [claim for claim in self.claims if claim.owner in owners or not claim.is_block]
+        has_surviving_block = any(claim.is_block for claim in survivors)
+        if self.blocks and not has_surviving_block:
             return self
-        return evolve(self, down_reason="")._with_claims(living)
+        revived = evolve(self, down_reason="")
+        return revived._with_claims(survivors)
 
     def displace(self, newcomer: Claim) -> InstanceRecord:
-        """Note that a block has started at the same address and port; see `takes_address`.
+        """Take the instance down because a block has started at the same address and port.
 
         An instance of another service cannot be listening there any more, unless the same process
         serves both. If it shares the port through a proxy, its next sign of life brings it back.
         A plain claim without a TTL check never gives a sign of life, so it is not displaced.
+
+        `takes_address` decides which claims displace others.
         """
         name = newcomer.service.name
         is_same_service = self.service_name.lower() == name.lower()
@@ -254,10 +260,11 @@ class InstanceRecord:
         record = self._with_overrides(evolve(self.overrides, is_draining=terminating))
         if terminating:
             return record
-        return record._with_claims(
-            evolve(claim, service=evolve_unchecked(claim.service, terminating=False))
-            for claim in record.claims
-        )
+        claims = []
+        for claim in record.claims:
+            service = evolve_unchecked(claim.service, terminating=False)
+            claims.append(evolve(claim, service=service))
+        return record._with_claims(claims)
 
     def deregister(self) -> InstanceRecord:
         """Remove the instance, and revoke its claims.
@@ -283,28 +290,35 @@ class InstanceRecord:
 
     def _with_claim(self, claim: Claim) -> InstanceRecord:
         """Add a claim, and count it as a sign of life. A new provider replaces all other claims."""
-        if self._is_replaced_by(claim):
-            ends_plain_claim = claim.is_block and self.claim_of(PLAIN) is not None
-            revoked_owners = [PLAIN] if ends_plain_claim else []
-            emptied = self._without_claims(revoking=revoked_owners)
-            return evolve(emptied, generation=self.generation + 1)._with_claims([claim])
+        if self._is_from_new_provider(claim):
+            return self._with_new_provider(claim)
         others = [other for other in self.claims if other.owner != claim.owner]
-        return self._with_claims([*others, claim]).revive([claim.owner])
+        record = self._with_claims([*others, claim])
+        return record.revive([claim.owner])
 
-    def _is_replaced_by(self, claim: Claim) -> bool:
+    def _with_new_provider(self, claim: Claim) -> InstanceRecord:
+        """Start a new generation with only this claim. A block revokes any plain claim."""
+        ends_plain_claim = claim.is_block and self.claim_of(PLAIN) is not None
+        revoked_owners = [PLAIN] if ends_plain_claim else []
+        emptied = self._without_claims(revoking=revoked_owners)
+        next_generation = evolve(emptied, generation=self.generation + 1)
+        return next_generation._with_claims([claim])
+
+    def _is_from_new_provider(self, claim: Claim) -> bool:
         """Return whether a claim comes from a new provider, and not from a worker or an update."""
         if not self.claims:
             return True
-        if self.blocks and self.is_running:
-            return False
         if claim.is_block:
-            # A block that only seemed dead is not new. It returns with its earlier rank.
-            is_new_owner = self.claim_of(claim.owner) is None
-            return is_new_owner and claim.rank > self.claims[-1].rank
-        if self.is_running:  # one call of `register` updates another
-            return False
+            joins_running_blocks = bool(self.blocks) and self.is_running
+            return not joins_running_blocks and self._is_new_block(claim)
+        # While the instance is running, a call of `register` only updates it.
         is_other_service = self.service_name != claim.service.name
-        return bool(self.blocks) or is_other_service
+        return not self.is_running and (bool(self.blocks) or is_other_service)
+
+    def _is_new_block(self, claim: Claim) -> bool:
+        """Return whether a block is new. One that only seemed dead returns with its old rank."""
+        is_new_owner = self.claim_of(claim.owner) is None
+        return is_new_owner and claim.rank > self.claims[-1].rank
 
     def _with_claims(self, claims: Iterable[Claim]) -> InstanceRecord:
         """Replace the claims, and drop the overrides if the newest claim is for another service."""
@@ -325,7 +339,9 @@ class InstanceRecord:
 
     def _with_overrides(self, overrides: Overrides) -> InstanceRecord:
         """Replace the overrides. Unless they are empty, record which service they concern."""
-        named = evolve(overrides, service_name=self.service_name) if overrides else Overrides()
+        if not overrides:  # neither maintenance nor draining
+            return evolve(self, overrides=Overrides())
+        named = evolve(overrides, service_name=self.service_name)
         return evolve(self, overrides=named)
 
 
@@ -348,7 +364,7 @@ def takes_address(claim: Claim, before: InstanceRecord, after: InstanceRecord) -
 
 
 def place_of(service: Service, node_address: str = "") -> tuple[str, int]:
-    """Return a service's address in lower case, or else `node_address`, and its port."""
+    """Return a service's `(lower-case address, port)`. The address defaults to `node_address`."""
     address = service.address or node_address
     return address.lower(), service.port
 

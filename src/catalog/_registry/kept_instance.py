@@ -100,10 +100,10 @@ class Block(PartRow):
 
 
 def claim_of_block(service: Service, holder: Holder) -> Claim:
-    """Return the claim that a block's holder stands for.
+    """Decode the claim of a `registered` block from the `Holder` that the block has sent.
 
-    `Holder.attempt` carries the rank. `Holder.id` is the block's secret and ends with its process.
-    The owner is a hash of that secret, so that heartbeats can name it.
+    `Holder.attempt` carries the claim's rank. `Holder.id` is the block's secret, whose suffix
+    identifies the process. The claim's owner is a hash of the secret, so heartbeats can name it.
     """
     owner = quorum.caller_of(holder.id)
     return Claim(service, owner, rank=holder.attempt, process=process_of(holder.id))
@@ -153,7 +153,10 @@ class KeptInstance:
         return {place_of(service)}
 
     def with_record(self, record: InstanceRecord) -> KeptInstance:
-        """Return the instance with a new record. Check results last until the provider changes."""
+        """Return the instance with a new record.
+
+        Check results are reset if the provider has changed, and tags as `resets_tags` decides.
+        """
         is_same_provider = record.generation == self.record.generation
         old_reports = self.reports if is_same_provider else {}
         checks = record.service.named_checks() if record.service else {}
@@ -187,7 +190,9 @@ class KeptInstance:
         Release 0.11 stored these only in the catalog, so the conversion of its rows needs this.
         """
         stored = {state.id: Report(state.status, state.output) for state in row.checks}
-        reports = {name: stored.get(name, report) for name, report in self.reports.items()}
+        reports = {
+            check_id: stored.get(check_id, report) for check_id, report in self.reports.items()
+        }
         datacenter = services_part().read_node(row.node).node.datacenter
         return evolve(self.with_tags_of(row), reports=reports, datacenter=datacenter)
 
@@ -199,21 +204,31 @@ class KeptInstance:
         A claim's *lease* shows that its process lives. A check's *status* has a TTL of its own,
         which only a heartbeat restarts, so that new processes cannot keep an old status alive.
         """
-        record = self.record
-        if not record.claims:
+        if not self.record.claims:
             return {}
+        ttls = self._status_ttls()
+        if self.record.is_running:
+            ttls |= self._lease_ttls()
+        return ttls
+
+    def _status_ttls(self) -> dict[str, float]:
+        """Return the TTLs of the newest claim's checks. A critical check has nothing to expire."""
         ttls = {}
-        newest = record.claims[-1]
+        newest = self.record.claims[-1]
         for check_id, check in newest.service.named_checks().items():
             if isinstance(check, TtlCheck) and self.reports[check_id].status is not Status.CRITICAL:
                 ttls[ttl_name(self.key, STATUS, check_id)] = check.ttl
-        if record.is_running:
-            # If there are blocks, the instance lives as long as they do, whatever the plain claim.
-            deciding_claims = record.blocks or record.claims
-            for claim in deciding_claims:
-                has_lease = claim.is_block or claim.has_ttl_check
-                if has_lease:
-                    ttls[ttl_name(self.key, LEASE, claim.owner)] = self._lease_seconds(claim)
+        return ttls
+
+    def _lease_ttls(self) -> dict[str, float]:
+        """Return the TTLs of the claims that keep the instance alive."""
+        ttls = {}
+        # If there are blocks, the instance lives as long as they do, whatever the plain claim.
+        deciding_claims = self.record.blocks or self.record.claims
+        for claim in deciding_claims:
+            has_lease = claim.is_block or claim.has_ttl_check
+            if has_lease:
+                ttls[ttl_name(self.key, LEASE, claim.owner)] = self._lease_seconds(claim)
         return ttls
 
     def _lease_seconds(self, claim: Claim) -> float:
@@ -231,22 +246,27 @@ class KeptInstance:
 
     def listing(self) -> tuple[Service, tuple[CheckState, ...]] | None:
         """Return the service and the checks that consumers see; `None` unless it is running."""
-        record = self.record
-        service = record.service
-        if service is None or not record.is_running:
+        service = self.record.service
+        if service is None or not self.record.is_running:
             return None
+        states = self._check_states(service)
+        if self.tags is not None and service.enable_tag_override:
+            service = evolve_unchecked(service, tags=self.tags)
+        return service, states
+
+    def _check_states(self, service: Service) -> tuple[CheckState, ...]:
+        """Return the results of a service's checks, plus any `BLOCK_CHECK` and maintenance."""
         states = []
         for check_id, check in service.named_checks().items():
             report = self.reports[check_id]
             state = CheckState.begin(check_id, check, service.name)
             states.append(evolve_unchecked(state, status=report.status, output=report.output))
-        if record.blocks and not service.checks:
+        if self.record.blocks and not service.checks:
             states.append(CheckState.begin(f"service:{service.id}", BLOCK_CHECK, service.name))
-        if record.overrides.maintenance is not None:
-            states.append(service_maintenance_check(service.id, record.overrides.maintenance))
-        if self.tags is not None and service.enable_tag_override:
-            service = evolve_unchecked(service, tags=self.tags)
-        return service, tuple(states)
+        maintenance_reason = self.record.overrides.maintenance
+        if maintenance_reason is not None:
+            states.append(service_maintenance_check(service.id, maintenance_reason))
+        return tuple(states)
 
     def is_listed_as(self, row: InstanceRow) -> bool:
         """Return whether the catalog shows exactly this instance's `listing`."""
@@ -266,14 +286,19 @@ class KeptInstance:
         """
         listing = self.listing()
         if listing is None:
-            if (self.node, self.service_id) in services_part().instance_rows:
-                services_part().deregister_service(self.node, self.service_id)
-            remove_node_if_empty(self.node)
+            self._unpublish()
             return
         service, states = listing
         node_id = uuid5(NODE_NAMESPACE, f"{self.datacenter}/{self.node}")
         add_node(service, self.datacenter, node_id=str(node_id))
         services_part().sync(self.node, service, states)
+
+    def _unpublish(self) -> None:
+        """Remove the instance from the catalog, and its node too if that is then empty."""
+        is_listed = (self.node, self.service_id) in services_part().instance_rows
+        if is_listed:
+            services_part().deregister_service(self.node, self.service_id)
+        remove_node_if_empty(self.node)
 
 
 def ttl_name(key: str, kind: str, subject: str) -> str:
@@ -331,24 +356,33 @@ def add_node(service: Service, datacenter: str, *, node_id: str) -> None:
     """
     if reason := why_agent_is_needed(service):
         raise Refused(f"the servers cannot keep service {service.id!r}, because {reason}")
-    services = services_part()
     name = node_name_of(service)
-    node = Node(name, service.address, datacenter=datacenter, id=node_id)
-    services.register_node(node, update=False)
-    stored = services.read_node(name)
-    has_agent = stored.health is not None
-    if has_agent:
-        raise Refused(f"an agent has the name {name!r}: rename that agent", Refusal.ID_TAKEN)
-    if node_id and not stored.node.id:
-        services.register_node(evolve_unchecked(stored.node, id=node_id))
+    _ensure_external_node(Node(name, service.address, datacenter=datacenter, id=node_id))
+    services = services_part()
     old = services.instance_rows.get((name, service.id))
     for check_id in service.named_checks():
         services._require_free(name, check_id, old)  # noqa: SLF001 - hidden from clients
 
 
+def _ensure_external_node(node: Node) -> None:
+    """Register a node unless it exists. An existing node without an ID gets `node.id`.
+
+    Raises `Refused` if an agent has the node's name.
+    """
+    services = services_part()
+    services.register_node(node, update=False)
+    stored = services.read_node(node.name)
+    has_agent = stored.health is not None
+    if has_agent:
+        raise Refused(f"an agent has the name {node.name!r}: rename that agent", Refusal.ID_TAKEN)
+    if node.id and not stored.node.id:
+        services.register_node(evolve_unchecked(stored.node, id=node.id))
+
+
 def remove_node_if_empty(node: str) -> None:
     """Remove a node that `add_node` has added, if no instance is left on it."""
-    if not services_part().instance_rows.where("node", node, limit=1):
+    has_instances = bool(services_part().instance_rows.where("node", node, limit=1))
+    if not has_instances:
         services_part().deregister_node(node)
 
 

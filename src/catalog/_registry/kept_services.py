@@ -100,15 +100,25 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         just the name of its service matches nothing. The result is sorted, and has only instances
         that the caller may read.
         """
+        service_names = self._service_names(service_id) | self._old_names(service_id)
+        keys = []
+        for key, service_name in service_names.items():
+            is_default_id = service_name == service_id
+            if is_default_id and not default_ids:
+                continue
+            if caller().may_read("service", service_name):
+                keys.append(key)
+        return tuple(sorted(keys))
+
+    def _service_names(self, service_id: str) -> dict[str, str]:
+        """Return `{NODE/ID: service name}` for the instances with this `NODE/ID` or this ID.
+
+        If any of them is running, the others are left out.
+        """
         known = [instance for instance in self._matching(service_id) if instance.record.is_known]
         running = [instance for instance in known if instance.record.is_running]
         candidates = running or known
-        names = {instance.key: instance.record.service_name for instance in candidates}
-        names |= self._old_names(service_id)
-        if not default_ids:
-            names = {key: name for key, name in names.items() if name != service_id}
-        readable = [key for key, name in names.items() if caller().may_read("service", name)]
-        return tuple(sorted(readable))
+        return {instance.key: instance.record.service_name for instance in candidates}
 
     @needs()
     def list_overrides(self, service_id: str = "") -> dict[str, Overrides]:
@@ -126,10 +136,12 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
 
     def count_leases(self) -> int:
         """Return the number of claims that must be renewed. Needs a management token."""
-        components = (name.split("\n") for name in self.ttls.by_name)  # see `ttl_name`
-        kinds = [kind for _key, kind, _subject in components]
-        old_leases = len(self.claims)  # the rows of 0.11, until they are converted
-        return old_leases + kinds.count(LEASE)
+        count = len(self.claims)  # the leases of 0.11, until they are converted
+        for name in self.ttls.by_name:
+            _key, kind, _subject = name.split("\n")  # see `ttl_name`
+            if kind == LEASE:
+                count += 1
+        return count
 
     def _matching(self, service_id: str) -> Iterable[KeptInstance]:
         """Return the instance with this `NODE/ID`, or else all instances with this ID."""
@@ -140,9 +152,11 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     # Permissions.
 
     def _permissions_to_register(self, service: Service) -> list[Need]:
-        return services_part()._permissions_for_service(node_name_of(service), service)  # noqa: SLF001 - hidden from clients
+        node = node_name_of(service)
+        return services_part()._permissions_for_service(node, service)  # noqa: SLF001 - hidden from clients
 
     def _permissions_to_change(self, key: str) -> Need:
+        """Require write access to an instance's service, which may still be in a row of 0.11."""
         instance = self.instances.get(key)
         if instance is not None and instance.record.is_known:
             return need_to_change(instance.node, instance.record.service_name)
@@ -152,17 +166,23 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         return ANY_WRITE  # there is no such instance, but the command still takes a log entry
 
     def _permissions_to_begin(self, service: Service) -> list[Need]:
-        """Do not let a provider use `begin` to bypass a subclass's own `register`."""
+        """Require the same permissions as `register`, unless a subclass has overridden it.
+
+        In that case `begin` would bypass the override, so it needs a management token.
+        """
         if not is_standard(self, KeptServices.register):
             return [MANAGE]
         return self._permissions_to_register(service)
 
     def _permissions_to_renew_all(self, renewals: list[Renewal]) -> Iterable[Need]:
-        """Do not let a provider use `renew_all` to bypass a subclass's own `heartbeat`."""
+        """Require the permissions of each `heartbeat`, unless a subclass has overridden it.
+
+        In that case `renew_all` would bypass the override, so it needs a management token.
+        """
         if not is_standard(self, KeptServices.heartbeat):
             return [MANAGE]
         if not renewals:
-            return [ANY_WRITE]
+            return [ANY_WRITE]  # an empty batch still takes a log entry
         permissions = (self._permissions_to_change(renewal.key) for renewal in renewals)
         return dict.fromkeys(permissions)  # without duplicates
 
@@ -195,16 +215,27 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         """
         if self._follows_old_rules():
             return self._old_register(service, datacenter, holder, report)
-        key = key_of(service)
         if holder is None:
             claim = Claim(service, process=process)
+            is_repetition = False
         else:
             claim = claim_of_block(service, holder)
-            if claim.owner not in self.blocks:
+            is_repetition = not holder.begins
+            if claim.owner not in self.blocks:  # its `begin` may still arrive, and must be ignored
                 self.superseded.start(claim.owner, SUPERSEDED_SECONDS)
-            self._put_block(holder, Block(claim.owner, key, now().index))
+            self._put_block(holder, Block(claim.owner, key_of(service), now().index))
+        self._write_claim(claim, datacenter, report, is_repetition=is_repetition)
+        return now().index
+
+    def _write_claim(
+        self, claim: Claim, datacenter: str, report: Report | None, *, is_repetition: bool
+    ) -> None:
+        """Add a claim to its instance, renew it, and displace other instances at its address.
+
+        Raises `Refused` as `register` does.
+        """
+        key = key_of(claim.service)
         before = self._instance(key)
-        is_repetition = holder is not None and not holder.begins
         try:
             record = before.record.repeat(claim) if is_repetition else before.record.define(claim)
         except NotRegistered:
@@ -213,7 +244,6 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         self._renew(instance, [claim.owner], report)
         if takes_address(claim, before.record, record):
             self._displace_others(claim)
-        return now().index
 
     @needs(_permissions_to_change)
     @quorum.command
@@ -249,7 +279,8 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         """
         record = instance.record
         if not record.claims:
-            if PLAIN in record.revoked:
+            was_deregistered = PLAIN in record.revoked
+            if was_deregistered:
                 raise not_registered(instance.key)
             return False
         if not record.takes_heartbeats:
@@ -276,7 +307,10 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         return True
 
     def _current_claim(self, instance: KeptInstance, owner: str, written_at: int) -> Claim | None:
-        """Return a block's claim, unless it is gone or is not the one that the block last wrote."""
+        """Return a block's claim, or `None` if it is missing or outdated.
+
+        `written_at` is the index of the block's last write, or `ANY_INDEX` to accept any claim.
+        """
         claim = instance.record.claim_of(owner)
         if claim is None:
             return None
@@ -317,13 +351,14 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
 
     def _renew_if_unchanged(self, renewal: Renewal) -> bool:
         """Apply a heartbeat and return true, unless it would do more than restart TTLs."""
-        instance = self.instances.get(renewal.key)
-        if instance is None or not instance.record.is_running:
+        instance = self._running_instance(renewal.key)
+        if instance is None:
             return False
         claims = self._claims_renewed_by(renewal, instance)
         if not claims:
             return False
-        report = Report(renewal.status, renewal.output) if claims[0].has_ttl_check else None
+        has_ttl_check = claims[0].has_ttl_check  # the same for all of these claims
+        report = Report(renewal.status, renewal.output) if has_ttl_check else None
         changes_checks = report is not None and instance.with_report(report) is not instance
         if changes_checks:
             return False
@@ -345,25 +380,28 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         """Start an instance's maintenance, or end it with `None`; see `Catalog.maintain`."""
         if self._follows_old_rules():
             return self._old_maintain(key, reason)
-        self._put_record(key, self._require_known(key).maintain(reason))
+        record = self._require_known(key)
+        self._put_record(key, record.maintain(reason))
         return now().index
 
     @needs(_permissions_to_change)
     @quorum.command
     def drain(self, key: str, *, terminating: bool) -> int:
-        """See `Catalog.drain`."""
+        """Start or end an instance's draining, and return the index; see `Catalog.drain`."""
         if self._follows_old_rules():
             return self._old_drain(key, terminating=terminating)
-        self._put_record(key, self._require_known(key).drain(terminating=terminating))
+        record = self._require_known(key)
+        self._put_record(key, record.drain(terminating=terminating))
         return now().index
 
     @needs(_permissions_to_change)
     @quorum.command
     def deregister(self, key: str) -> int:
-        """See `Catalog.deregister`."""
+        """Remove an instance, and return the index; see `Catalog.deregister`."""
         if self._follows_old_rules():
             return self._old_deregister(key)
-        self._put_record(key, self._require_known(key).deregister())
+        record = self._require_known(key)
+        self._put_record(key, record.deregister())
         return now().index
 
     # What the servers call.
@@ -393,15 +431,24 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         ttl = instance.ttls().get(name)
         if ttl is None:
             return  # another TTL of this tick has made it obsolete
-        seconds_left = self.extended_until + max(ttl, BLOCK_TTL_SECONDS) - now().time
-        is_extension_active = self.extended_until != NOT_EXTENDED and seconds_left > 0
-        if is_extension_active and name not in self.extended:
-            self.extended.put(name, True)
-            self.ttls.start_lease(name, seconds_left)
-        elif kind == LEASE:
+        if self._try_to_extend(name, ttl):
+            return
+        if kind == LEASE:
             self._put_record(key, instance.record.lose(subject, "its TTL has expired"))
         else:
-            self._put(evolve(instance, reports={**instance.reports, subject: EXPIRED}))
+            reports = {**instance.reports, subject: EXPIRED}
+            self._put(evolve(instance, reports=reports))
+
+    def _try_to_extend(self, name: str, ttl: float) -> bool:
+        """Give an expiring TTL the extra time that `extend` has granted. Return true on success."""
+        extended_deadline = self.extended_until + max(ttl, BLOCK_TTL_SECONDS)
+        seconds_left = extended_deadline - now().time
+        is_extension_active = self.extended_until != NOT_EXTENDED and seconds_left > 0
+        if not is_extension_active or name in self.extended:  # each TTL is extended only once
+            return False
+        self.extended.put(name, True)
+        self.ttls.start_lease(name, seconds_left)
+        return True
 
     @quorum.command
     def repair(self, key: str) -> None:
@@ -438,18 +485,26 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         A removal is accepted, and so are new tags if the provider allows that. Any other change is
         undone after `REPAIR_SECONDS`.
         """
-        if old is None:
+        if old is None:  # a new row
             return
         if new is None:
             self._old_instance_removed(old)
-        instance = self.instances.get(f"{old.node}/{old.service.id}")
-        if instance is None or not instance.record.is_running:
-            return
-        if new is None:
+            self._accept_removal(old)
+        else:
+            self._repair_if_changed(new)
+
+    def _accept_removal(self, row: InstanceRow) -> None:
+        """Deregister the running instance whose row was removed from the catalog, if any."""
+        instance = self._running_instance(f"{row.node}/{row.service.id}")
+        if instance is not None:
             self._store(instance.with_record(instance.record.deregister()))
             self.repairs.start(instance.key, REPAIR_SECONDS)  # this removes its node
-        elif not instance.is_listed_as(new):
-            self._store(instance.with_tags_of(new))
+
+    def _repair_if_changed(self, row: InstanceRow) -> None:
+        """Schedule a repair if a row differs from its running instance. Keep permitted tags."""
+        instance = self._running_instance(f"{row.node}/{row.service.id}")
+        if instance is not None and not instance.is_listed_as(row):
+            self._store(instance.with_tags_of(row))
             self.repairs.start(instance.key, REPAIR_SECONDS)
 
     def _on_restored(self, _shift: float) -> None:
@@ -460,7 +515,8 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         self._end_extension()  # the backup's time may be months ahead
         for instance in self.instances.scan().values():
             if instance.record.revoked:
-                self._store(instance.with_record(evolve(instance.record, revoked=())))
+                record = evolve(instance.record, revoked=())
+                self._store(instance.with_record(record))
             for name, ttl in instance.ttls().items():
                 self._restart_ttl(name, ttl)
 
@@ -469,6 +525,13 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     def _instance(self, key: str) -> KeptInstance:
         """Return the stored instance, or an empty one if there is none."""
         return self.instances.get(key) or KeptInstance(key)
+
+    def _running_instance(self, key: str) -> KeptInstance | None:
+        """Return the stored instance if it is running."""
+        instance = self.instances.get(key)
+        if instance is None or not instance.record.is_running:
+            return None
+        return instance
 
     def _require_known(self, key: str) -> InstanceRecord:
         """Return an instance's record. Raise `Refused` if it has no claim and no override."""
@@ -494,17 +557,17 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         record = instance.record.revive(owners)
         if record is not instance.record:
             instance = instance.with_record(record)
-        names = [ttl_name(instance.key, LEASE, owner) for owner in owners]
+        timers = [ttl_name(instance.key, LEASE, owner) for owner in owners]
         if report is not None:
             instance = instance.with_report(report)
-            names += [ttl_name(instance.key, STATUS, check_id) for check_id in instance.reports]
+            timers += [ttl_name(instance.key, STATUS, check_id) for check_id in instance.reports]
         has_changed = instance is not self.instances.get(instance.key)
         if has_changed:
             self._put(instance)
-        ttls = instance.ttls()
-        for name in names:
-            if name in ttls:
-                self._restart_ttl(name, ttls[name])
+        running_ttls = instance.ttls()
+        for name in timers:
+            if name in running_ttls:
+                self._restart_ttl(name, running_ttls[name])
 
     def _displace_others(self, claim: Claim) -> None:
         """Take down the instances at a claim's address and port, if the caller may change them."""
@@ -545,7 +608,10 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
             self.absences.stop(key)
 
     def _remember(self, key: str, seconds: float) -> None:
-        """Keep an instance that is not running for `seconds`; see also `REMEMBERED_MAX`."""
+        """Schedule a stopped instance to be forgotten in `seconds`.
+
+        If `REMEMBERED_MAX` instances are waiting already, the one that is due next is evicted.
+        """
         remembered = self.absences.by_name
         needs_room = key not in remembered and len(remembered) >= REMEMBERED_MAX
         if needs_room:
@@ -562,19 +628,24 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
 
         A new provider restarts all TTLs. Otherwise each keeps its start, even with a new length.
         """
-        old = before.ttls()
-        new = after.ttls()
-        is_same_provider = before.record.generation == after.record.generation
-        for name in old:
-            if name not in new:
+        old_ttls = before.ttls()
+        new_ttls = after.ttls()
+        is_new_provider = before.record.generation != after.record.generation
+        for name in old_ttls:
+            if name not in new_ttls:
                 self.ttls.stop(name)
                 self.extended.pop(name)
-        for name, ttl in new.items():
-            if name not in old or not is_same_provider:
+        for name, ttl in new_ttls.items():
+            if is_new_provider or name not in old_ttls:
                 self._restart_ttl(name, ttl)
-            elif ttl != old[name] and name in self.ttls.by_name:
-                seconds_left = self.ttls.seconds_left(name) + ttl - old[name]
-                self.ttls.start_lease(name, max(0.0, seconds_left))
+            elif ttl != old_ttls[name]:
+                self._resize_ttl(name, old_ttl=old_ttls[name], new_ttl=ttl)
+
+    def _resize_ttl(self, name: str, *, old_ttl: float, new_ttl: float) -> None:
+        """Change the length of a TTL whose timer is running, keeping the time at which it began."""
+        if name in self.ttls.by_name:
+            seconds_left = self.ttls.seconds_left(name) + new_ttl - old_ttl
+            self.ttls.start_lease(name, max(0.0, seconds_left))
 
     def _restart_ttl(self, name: str, ttl: float) -> None:
         """Start a TTL afresh, which also allows it to be extended again."""

@@ -41,7 +41,7 @@ from catalog._registry.kept_instance import (
 )
 from catalog._registry.kept_rows import Holder, KeptTable, PartRow
 from catalog._registry.services.checks import TtlCheck
-from catalog._registry.services.tables import InstanceRow
+from catalog._registry.services.tables import InstanceRow, States
 from catalog._registry.services.values import CheckState, Service, service_maintenance_check
 
 NOT_EXTENDED: Final = 0.0
@@ -111,10 +111,12 @@ class OldKeptServices:
         self, service: Service, datacenter: str, holder: Holder | None, report: Report | None
     ) -> int:
         """Write the claim of a block or, if there is no `holder`, the plain claim."""
-        name = key_of(service) if holder is None else quorum.caller_of(holder.id)
+        key = key_of(service)
+        name = key if holder is None else quorum.caller_of(holder.id)
         index = now().index
-        if name in self.claims and self.claims[name].key != key_of(service):
-            self.claims.pop(name)  # a block has changed its address
+        has_moved = name in self.claims and self.claims[name].key != key
+        if has_moved:  # a block has changed its address
+            self.claims.pop(name)
         add_node(service, datacenter, node_id="")
         is_repetition = holder is not None and not holder.begins
         old = self.claims.get(name) if is_repetition else None
@@ -124,14 +126,19 @@ class OldKeptServices:
         claim = OldClaim(
             service, is_block=holder is not None, registered_at=registered_at, written_at=index
         )
+        self._put_old_claim(name, claim, holder)
+        self._write_old_instance(key, report, retag=old is None)
+        return index
+
+    def _put_old_claim(self, name: str, claim: OldClaim, holder: Holder | None) -> None:
+        """Store a claim and start its lease. A plain claim without checks never expires."""
+        service = claim.service
         if holder is None:
             ttl = ttl_of(service) if service.checks else inf
             self.claims.put(name, claim, ttl=ttl)
         else:
             self.claims.hold(name, claim, evolve(holder, begins=True), ttl=ttl_of(service))
         self._renew_old_claim(name)
-        self._write_old_instance(claim.key, report, retag=old is None)
-        return index
 
     def _old_heartbeat(self, key: str, report: Report, claim: str, written_at: int) -> bool:
         """Renew the named claim, or all claims of the instance if `claim` is empty.
@@ -153,15 +160,18 @@ class OldKeptServices:
         for name in renewed_names:
             self._renew_old_claim(name)
         ttl_checks = (state for state in row.checks if state.kind == TtlCheck.KIND)
-        if any(state.status != report.status for state in ttl_checks):
+        changes_status = any(state.status != report.status for state in ttl_checks)
+        if changes_status:
             self._write_old_instance(key, report)
         return True
 
     def _old_maintain(self, key: str, reason: str | None) -> int:
-        return self._override(key, evolve(self._overrides_of(key), maintenance=reason))
+        overrides = evolve(self._overrides_of(key), maintenance=reason)
+        return self._override(key, overrides)
 
     def _old_drain(self, key: str, *, terminating: bool) -> int:
-        return self._override(key, evolve(self._overrides_of(key), terminating=terminating))
+        overrides = evolve(self._overrides_of(key), terminating=terminating)
+        return self._override(key, overrides)
 
     def _old_deregister(self, key: str) -> int:
         """Remove an instance from the catalog. `_old_instance_removed` then revokes its claims."""
@@ -189,19 +199,25 @@ class OldKeptServices:
 
     def _old_claim_removed(self, row: OldClaim) -> None:
         """Let the next claim define the instance, or remove the instance with its last claim."""
-        if others := self._live_claims(row.key):
-            was_last_block = row.is_block and not any(other.is_block for other in others)
-            if was_last_block and not row.is_revoked:
-                self.claims.pop(row.key)  # the provider has stopped, so the plain claim ends too
-            else:
-                self._write_old_instance(row.key, retag=True)
+        others = self._live_claims(row.key)
+        if not others:
+            self._last_old_claim_removed(row)
             return
+        was_last_block = row.is_block and not any(other.is_block for other in others)
+        if was_last_block and not row.is_revoked:
+            self.claims.pop(row.key)  # the provider has stopped, so the plain claim ends too
+        else:
+            self._write_old_instance(row.key, retag=True)
+
+    def _last_old_claim_removed(self, row: OldClaim) -> None:
+        """Remove an instance that has no live claim left, but keep its overrides for a while."""
         self._keep_overrides(row.key, OVERRIDES_SECONDS)
-        if not self.claims:
+        if not self.claims:  # no provider is left to wait for
             self._end_extension()
-        if not row.is_revoked:
-            services_part().deregister_service(node_name_of(row.service), row.service.id)
-        remove_node_if_empty(node_name_of(row.service))
+        node = node_name_of(row.service)
+        if not row.is_revoked:  # otherwise the instance was deregistered already
+            services_part().deregister_service(node, row.service.id)
+        remove_node_if_empty(node)
 
     def _old_instance_removed(self, old: InstanceRow) -> None:
         """Revoke the claims on an instance that was deregistered, here or through `Services`."""
@@ -238,6 +254,12 @@ class OldKeptServices:
 
     def _converted(self, key: str) -> KeptInstance:
         """Return the `KeptInstance` that is equivalent to an instance's rows of 0.11."""
+        instance = KeptInstance(key).with_record(self._converted_record(key))
+        row = self._old_instance(key)
+        return instance if row is None else instance.with_results_of(row)
+
+    def _converted_record(self, key: str) -> InstanceRecord:
+        """Combine an instance's claims and overrides of 0.11 into one record."""
         claims = []
         revoked = []
         for name, old in self.claims.where("key", key).items():
@@ -253,10 +275,7 @@ class OldKeptServices:
         )
         if claims:
             overrides = overrides.applied_to(claims[-1].service)
-        record = InstanceRecord(tuple(claims), overrides=overrides, revoked=tuple(revoked))
-        instance = KeptInstance(key).with_record(record)
-        row = self._old_instance(key)
-        return instance if row is None else instance.with_results_of(row)
+        return InstanceRecord(tuple(claims), overrides=overrides, revoked=tuple(revoked))
 
     # Details.
 
@@ -315,13 +334,7 @@ class OldKeptServices:
         old = self._old_instance(key)
         old_states = {} if old is None else old.states
         overrides = self._overrides_of(key)
-        states = []
-        for check_id, check in service.named_checks().items():
-            state = CheckState.begin(check_id, check, service.name)
-            result = report or old_states.get(check_id)
-            if result is not None:
-                state = evolve_unchecked(state, status=result.status, output=result.output)
-            states.append(state)
+        states = _check_states(service, report, old_states)
         if overrides.maintenance is not None:
             states.append(service_maintenance_check(service.id, overrides.maintenance))
         if overrides.terminating:
@@ -336,6 +349,18 @@ class OldKeptServices:
             self.overrides.pop(key)
         else:
             self.overrides.put(key, overrides, ttl=seconds)
+
+
+def _check_states(service: Service, report: Report | None, old_states: States) -> list[CheckState]:
+    """Return a service's checks with the result in `report`, or else with their old results."""
+    states = []
+    for check_id, check in service.named_checks().items():
+        state = CheckState.begin(check_id, check, service.name)
+        result = report or old_states.get(check_id)
+        if result is not None:
+            state = evolve_unchecked(state, status=result.status, output=result.output)
+        states.append(state)
+    return states
 
 
 def _clear_without_reactions(table: KeptTable[Any]) -> None:
