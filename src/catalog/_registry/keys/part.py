@@ -85,6 +85,7 @@ class Keys(quorum.lowlevel.Expiring):
         check_key(key)
         if (entry := self.entries.get(key)) is not None:
             return reply(entry, entry.modify_index)
+        # Without a tombstone, the key may have had one that was swept away.
         tombstone = self.tombstones.get(key) or self._floor(SWEPT)
         return reply(None, tombstone.index)
 
@@ -151,7 +152,8 @@ class Keys(quorum.lowlevel.Expiring):
         """
         check_deletion(key, cas, recurse=recurse)
         if recurse:
-            self._remove(list(self.entries.starting_with(key).values()))
+            entries = self.entries.starting_with(key).values()
+            self._remove(list(entries))
         elif (old := self.entries.get(key)) is not None:
             check_cas(cas, old, "key %r", key)
             self._remove([old])
@@ -247,13 +249,14 @@ class Keys(quorum.lowlevel.Expiring):
         `session` is the key's holder from now on. A new holder gets a new lock index.
         """
         index = now().index
-        if (old := self.entries.get(key)) is None:
-            tombstone = self.tombstones.pop(key)
+        old = self.entries.get(key)
+        if old is not None and (value, flags, session) == (old.value, old.flags, old.session):
+            return old
+        if old is None:
+            tombstone = self.tombstones.pop(key)  # a recreated key continues its lock index
             create_index = index
             lock_index = 0 if tombstone is None else tombstone.lock_index
             old_session = NO_SESSION
-        elif (value, flags, session) == (old.value, old.flags, old.session):
-            return old
         else:
             create_index = old.create_index
             lock_index = old.lock_index
@@ -275,7 +278,8 @@ class Keys(quorum.lowlevel.Expiring):
         """
         if lock_index == 0:  # a swept tombstone may have had a higher one
             lock_index = self._floor(SWEPT).lock_index
-        return max(lock_index, self._floor(LOST).lock_index) + 1
+        highest_lost = self._floor(LOST).lock_index
+        return max(lock_index, highest_lost) + 1
 
     def _remove(self, entries: list[KeyValue]) -> None:
         """Delete keys, and leave their tombstones."""
@@ -294,22 +298,26 @@ class Keys(quorum.lowlevel.Expiring):
     def _sweep_tombstones(self, new: dict[str, Tombstone]) -> None:
         """Remove the oldest tombstones from the table and from `new`, and raise the `SWEPT` floor.
 
-        The higher floor wakes the readers of prefixes and of absent keys.
+        `new` holds the tombstones that are about to be stored, and is modified in place. The higher
+        floor wakes the readers of prefixes and of absent keys.
         """
-        by_age = sorted((self.tombstones.scan() | new).items(), key=lambda item: item[1].index)
+        tombstones = self.tombstones.scan() | new
+        oldest_first = sorted(tombstones, key=lambda key: tombstones[key].index)
         number_to_keep = TOMBSTONES_MAX // 2
-        swept = dict(by_age[:-number_to_keep])
-        for key in swept:
+        swept_keys = oldest_first[:-number_to_keep]
+        for key in swept_keys:
             if key in new:
                 del new[key]
             else:
                 self.tombstones.pop(key)
-        deletions = (self._floor(SWEPT), *swept.values())
-        floor = Tombstone(
-            max(tombstone.index for tombstone in deletions),
-            max(tombstone.lock_index for tombstone in deletions),
-        )
-        self.floors.put(SWEPT, floor)
+        self._raise_swept_floor([tombstones[key] for key in swept_keys])
+
+    def _raise_swept_floor(self, swept: list[Tombstone]) -> None:
+        """Raise the `SWEPT` floor to the highest indexes among these tombstones."""
+        tombstones = [self._floor(SWEPT), *swept]
+        index = max(tombstone.index for tombstone in tombstones)
+        lock_index = max(tombstone.lock_index for tombstone in tombstones)
+        self.floors.put(SWEPT, Tombstone(index, lock_index))
 
 
 def _cut_at_separator(key: str, prefix: str, separator: str) -> str:

@@ -13,13 +13,13 @@ from attrs import evolve
 from catalog._cluster.validation import evolve_unchecked
 from catalog._registry.services.checks import Check, HttpCheck, ScriptCheck
 
-_UP_TO_HOST: Final = re.compile(r"^(?P<scheme>[^/]*//)[^/?#]*@")
+_SCHEME_AND_USER_INFO: Final = re.compile(r"^(?P<scheme>[^/]*//)[^/?#]*@")
 """Matches `scheme://user:password@`."""
 
 
 def public_url(url: str) -> str:
     """Return a URL without its user and password."""
-    return _UP_TO_HOST.sub(r"\g<scheme>", url)
+    return _SCHEME_AND_USER_INFO.sub(r"\g<scheme>", url)
 
 
 def public_check(check: Check) -> Check:

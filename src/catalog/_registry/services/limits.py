@@ -73,14 +73,14 @@ def check_tags(self: object, attribute: Attribute[Any], value: tuple[object, ...
     """Accept at most `TAGS_MAX` strings, with at most `TAGS_CHARS_MAX` characters in total."""
     if len(value) > TAGS_MAX:
         raise ValueError(f"{field_name(self, attribute)}: {len(value)} tags, at most {TAGS_MAX}")
-    size = 0
+    total_chars = 0
     for tag in value:
         check_text(self, attribute, tag)
-        size += len(str(tag))
-    if size > TAGS_CHARS_MAX:
+        total_chars += len(str(tag))
+    if total_chars > TAGS_CHARS_MAX:
         raise ValueError(
-            f"{field_name(self, attribute)} has {size} characters in all tags together, at most "
-            f"{TAGS_CHARS_MAX} are allowed"
+            f"{field_name(self, attribute)} has {total_chars} characters in all tags together, "
+            f"at most {TAGS_CHARS_MAX} are allowed"
         )
 
 
@@ -90,13 +90,13 @@ def check_extensions(
     """Reject extensions that are too large, or not a mapping of str to str."""
     if not value:
         return
-    where = field_name(self, attribute)
+    name = field_name(self, attribute)
     if len(value) > EXTENSIONS_MAX:
-        raise ValueError(f"{where} has {len(value)} entries, at most {EXTENSIONS_MAX} are allowed")
-    size = 0
+        raise ValueError(f"{name} has {len(value)} entries, at most {EXTENSIONS_MAX} are allowed")
+    total_chars = 0
     for key, text in value.items():
         check_text(self, attribute, key)
         check_text(self, attribute, text)
-        size += len(str(text))
-    if size > EXTENSIONS_CHARS_MAX:
-        raise ValueError(f"{where} has {size} characters, at most {EXTENSIONS_CHARS_MAX}")
+        total_chars += len(str(text))
+    if total_chars > EXTENSIONS_CHARS_MAX:
+        raise ValueError(f"{name} has {total_chars} characters, at most {EXTENSIONS_CHARS_MAX}")

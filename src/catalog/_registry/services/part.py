@@ -7,7 +7,7 @@ registered on it, so a service can be removed even if its own token is no longer
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final, TypeAlias
 
 from attrs import define
@@ -28,6 +28,7 @@ from catalog._registry.services.tables import (
     OwnedCheck,
     Owner,
     ServiceTables,
+    States,
     node_topic,
     service_topic,
 )
@@ -83,8 +84,8 @@ class Services(ServiceTables):
     def names(self, node_meta: Pairs = ()) -> Reply[Tags]:
         """Return the names and tags of the services, or only of those on nodes with `node_meta`."""
         if node_meta:
-            nodes = (node_row.node.name for node_row in self._nodes_with(node_meta))
-            listings = [row.listing for node in nodes for row in self._rows_on(node)]
+            node_names = (node_row.node.name for node_row in self._nodes_with(node_meta))
+            listings = [row.listing for name in node_names for row in self._rows_on(name)]
             topics = [DEFINITIONS, NODES]
         else:
             listings = self.instance_rows.distinct("listing")
@@ -107,7 +108,8 @@ class Services(ServiceTables):
         else:
             views = map(NodeRow.view, node_rows)
             topics = [NODES]
-        return reply(nearest_first(views, self._stored_node_name(near)), _latest_index(topics))
+        sorted_views = nearest_first(views, self._stored_node_name(near))
+        return reply(sorted_views, _latest_index(topics))
 
     @needs()
     def node(self, name: str) -> Reply[NodeView | None]:
@@ -124,23 +126,22 @@ class Services(ServiceTables):
 
         They are sorted by node and ID, or first by their distance from the node `near`.
         """
-        nodes = {node_row.node.name: node_row for node_row in self._nodes_with(node_meta)}
+        node_rows = {row.node.name: row for row in self._nodes_with(node_meta)}
         if status is None:
-            rows = self.instance_rows.scan().values()
+            instance_rows = self.instance_rows.scan().values()
             topics = list(STATUSES.values())
         else:
-            rows = self.instance_rows.where("statuses", status).values()
+            instance_rows = self.instance_rows.where("statuses", status).values()
             topics = [STATUSES[status]]
-        owners: list[tuple[NodeRow, Owner]] = [(node_row, node_row) for node_row in nodes.values()]
-        owners += [(nodes[row.node], row) for row in rows if row.node in nodes]
-        checks = [
-            _node_check(node_row, OwnedCheck(owner, state))
-            for node_row, owner in owners
-            for state in owner.states.values()
-            if status is None or state.status == status
-        ]
+        checks: list[NodeCheck] = []
+        for node_row in node_rows.values():
+            checks += _checks_of(node_row, node_row=node_row, status=status)
+        for row in instance_rows:
+            if row.node in node_rows:
+                checks += _checks_of(row, node_row=node_rows[row.node], status=status)
         checks.sort(key=lambda check: (check.node.name, check.state.id))
-        return reply(nearest_first(checks, self._stored_node_name(near)), _latest_index(topics))
+        sorted_checks = nearest_first(checks, self._stored_node_name(near))
+        return reply(sorted_checks, _latest_index(topics))
 
     @needs(Need("keyring", WRITE))
     def agent_names(self) -> tuple[str, ...]:
@@ -175,8 +176,8 @@ class Services(ServiceTables):
     # Permissions. Rules are matched against a node's stored name, however the caller spells it.
 
     def _permissions_for_node(self, node: Node, *, update: bool, keep_identity: bool) -> list[Need]:
-        """Require write access to a node and to those that it replaces, unless nothing changes."""
-        old, node = self._old_and_new(node, keep_identity=keep_identity)
+        """Require write access to a node and to the nodes it replaces, unless nothing changes."""
+        old, node = self._resolve_node(node, keep_identity=keep_identity)
         if _stays_unchanged(old, node, update=update):
             return []
         replaced_names = [row.node.name for row in self._nodes_replaced_by(old, node)]
@@ -185,20 +186,24 @@ class Services(ServiceTables):
     def _permissions_to_register_node(
         self, node: Node, *, cas: int | None, update: bool, keep_identity: bool
     ) -> list[Need]:
-        """Like `_permissions_for_node`, but even a call that changes nothing needs a permission."""
-        if required := self._permissions_for_node(node, update=update, keep_identity=keep_identity):
+        """Return the permissions for `register_node`. Even a call without an effect needs one."""
+        required = self._permissions_for_node(node, update=update, keep_identity=keep_identity)
+        if required:
             return required
         if cas is not None:  # the comparison reveals the node's index
             return [self._permission_for_stored_node(node.name)]
-        return [ANY_WRITE]
+        return [ANY_WRITE]  # the call changes nothing, but still takes a log entry
 
-    def _permissions_for_case_variants(self, node: str) -> list[Need]:
-        """Require write access to all nodes whose names differ from this one only in case.
+    def _permissions_to_deregister_node(self, node: str) -> list[Need]:
+        """Require write access to every stored node with this name, ignoring case.
 
-        Once the node is removed, commands that name it fall back to one of the others.
+        Agents named `db` and `DB` can coexist. Once `db` is removed, a command that names it falls
+        back to `DB`, so the caller must be allowed to change both.
         """
-        names = self.node_rows.where("lower_name", node.lower()) or [node]
-        return [Need("node", WRITE, name) for name in names]
+        stored_names = self.node_rows.where("lower_name", node.lower())
+        if not stored_names:  # the node is unknown, so authorize the name as it was given
+            return [Need("node", WRITE, node)]
+        return [Need("node", WRITE, name) for name in stored_names]
 
     def _permissions_for_service(self, node: str, service: Service) -> list[Need]:
         """Require write access to a service, and to the service whose instance it replaces."""
@@ -248,10 +253,12 @@ class Services(ServiceTables):
         return self._permission_to_change(node, instance, remove=True)
 
     def _permission_to_set_check(self, node: str, check_id: str) -> Need:
-        return self._permission_to_change(node, self._owner_to_change(node, check_id))
+        owner = self._owner_to_change(node, check_id)
+        return self._permission_to_change(node, owner)
 
     def _permission_to_remove_check(self, node: str, check_id: str) -> Need:
-        return self._permission_to_change(node, self._owner_to_change(node, check_id), remove=True)
+        owner = self._owner_to_change(node, check_id)
+        return self._permission_to_change(node, owner, remove=True)
 
     def _permission_to_change(
         self, node: str, owner: Owner | None, *, remove: bool = False
@@ -291,12 +298,12 @@ class Services(ServiceTables):
             Refused: `cas` does not match, or `keep_identity` forbids the new ID.
 
         """
-        old, node = self._old_and_new(node, keep_identity=keep_identity)
+        old, node = self._resolve_node(node, keep_identity=keep_identity)
         old_node = None if old is None else old.node
         check_cas(cas, old_node, "node %r", node.name)
         if _stays_unchanged(old, node, update=update):
             return now().index
-        if keep_identity and old is not None and _is_reserved_against(old, node):
+        if keep_identity and old is not None and _is_name_reserved(old, node):
             raise Refused(
                 f"Node name {node.name} is reserved by node {old.node.id}, whose agent is alive: "
                 f"choose another name, or leave out the ID",
@@ -308,13 +315,13 @@ class Services(ServiceTables):
         self._put_node(old, node, states)
         return now().index
 
-    @needs(_permissions_for_case_variants)
+    @needs(_permissions_to_deregister_node)
     @quorum.command
     def deregister_node(self, node: str, *, cas: int | None = None) -> int:
         """Remove a node with its services and checks; an unknown one is refused only with `cas`."""
         row = self._find_node(node)
         old_node = None if row is None else row.node
-        _check_removal(cas, old_node, "node %r", node)
+        _check_cas_for_removal(cas, old_node, "node %r", node)
         if row is not None:
             self._remove_node(row)
         return now().index
@@ -348,7 +355,10 @@ class Services(ServiceTables):
         cas: int | None,
         keep_checks: bool,
     ) -> None:
-        """Do `register_service`, and `register_check` for each of `results`, in one write."""
+        """Store a service together with the results of its checks, in a single write.
+
+        The effect is that of `register_service`, followed by `register_check` for each result.
+        """
         node_row = self._require_node(node)
         old = self._instance_to_change(node, service.id)
         require_raft(service)
@@ -360,26 +370,30 @@ class Services(ServiceTables):
         states = self._states_after_defining(node, service, old)
         for state in results:
             self._require_free(node, state.id, old)
-            differs_in_case = state.id not in states and state.id.lower() in map(str.lower, states)
-            if differs_in_case:
-                raise Refused(f"check {state.id!r} has another spelling", CHECK_TAKEN)
+            _require_same_spelling(state.id, states)
             states[state.id] = state
         self._put_instance(old, node_row.node.name, service, states)
 
     def _states_after_defining(
         self, node: str, service: Service, old: InstanceRow | None
     ) -> dict[str, CheckState]:
-        """Return the checks of `old` and those that `service` defines. Stored results are kept.
+        """Return an instance's check states after `service` has replaced its definition.
+
+        The checks of the `old` row keep their results, and newly defined checks are added.
 
         Raises `Refused` if a check's ID belongs to another owner.
         """
         states = {} if old is None else dict(old.states)
         for check_id, check in service.named_checks().items():
             self._require_free(node, check_id, old)
-            new = CheckState.begin(check_id, check, service.name)
-            if (stored := states.get(check_id)) is not None:
-                new = evolve_unchecked(stored, name=new.name, notes=new.notes, kind=new.kind)
-            states[check_id] = new
+            initial = CheckState.begin(check_id, check, service.name)
+            stored = states.get(check_id)
+            if stored is None:
+                states[check_id] = initial
+            else:
+                states[check_id] = evolve_unchecked(
+                    stored, name=initial.name, notes=initial.notes, kind=initial.kind
+                )
         return states
 
     @needs(_permission_to_remove_service)
@@ -388,7 +402,7 @@ class Services(ServiceTables):
         """Remove a service with its checks. An unknown one is an error only with `cas`."""
         row = self._instance_to_change(node, service_id)
         old_service = None if row is None else row.service
-        _check_removal(cas, old_service, _SERVICE, service_id, node)
+        _check_cas_for_removal(cas, old_service, _SERVICE, service_id, node)
         if row is not None:
             self._remove_instance(row)
         return now().index
@@ -426,7 +440,7 @@ class Services(ServiceTables):
         """
         check = self._check_to_change(node, check_id)
         old_state = None if check is None else check.state
-        _check_removal(cas, old_state, _CHECK, check_id, node)
+        _check_cas_for_removal(cas, old_state, _CHECK, check_id, node)
         if check is not None:
             self._remove_check(check.owner, check.state)
         return now().index
@@ -501,22 +515,33 @@ class Services(ServiceTables):
         node_row = self._require_node(node)
         states = {state.id: state for state in checks}
         if service is None:
-            if node_row.health is not None:
-                states[GOSSIP_CHECK] = node_row.health
-            self._put_checks(node_row, states)
+            self._sync_node_checks(node_row, states)
             return now().index
+        self._sync_service(node_row, service, states, retag=retag)
+        return index_of(service_topic(service.name))
+
+    def _sync_node_checks(self, node_row: NodeRow, states: States) -> None:
+        """Replace a node's own checks, but keep its gossip health."""
+        if node_row.health is not None:
+            states = {**states, GOSSIP_CHECK: node_row.health}
+        self._put_checks(node_row, states)
+
+    def _sync_service(
+        self, node_row: NodeRow, service: Service, states: States, *, retag: bool
+    ) -> None:
+        """Replace a service's definition and checks. See `sync` for `retag`."""
         require_raft(service)
         old = self._find_instance(node_row, service.id, exact=True)
         keep_tags = service.enable_tag_override and not retag
         if old is not None and keep_tags:
             service = evolve_unchecked(service, tags=old.service.tags)
         self._put_instance(old, node_row.node.name, service, states)
-        return index_of(service_topic(service.name))
 
     def _remove_from_other_owner(self, node: str, check_id: str, service: Service | None) -> None:
-        """Remove a check, unless it already belongs to `service` (to the node, if that is `None`).
+        """Take a check away from its current owner, so that `sync` can give it to a new one.
 
-        Raises `Refused` instead of removing the node's gossip health.
+        The new owner is `service`, or the node itself if `service` is `None`. Nothing happens if
+        the owner stays the same. Raises `Refused` instead of removing the node's gossip health.
         """
         node_row = self._require_node(node)
         if (existing := self._find_check(node_row, check_id, exact=True)) is None:
@@ -533,23 +558,27 @@ class Services(ServiceTables):
     # a write that follows a removal could reach another service, which its caller may not change.
 
     def _instance_to_change(self, node: str, id: str) -> InstanceRow | None:
+        """Return the instance that a command refers to. On an agent's node, case must match."""
         if (node_row := self._find_node(node)) is None:
             return None
         return self._find_instance(node_row, id, exact=node_row.has_agent)
 
     def _check_to_change(self, node: str, id: str) -> OwnedCheck | None:
+        """Return the check that a command refers to. On an agent's node, case must match."""
         if (node_row := self._find_node(node)) is None:
             return None
         return self._find_check(node_row, id, exact=node_row.has_agent)
 
     def _owner_to_change(self, node: str, check_id: str) -> Owner | None:
+        """Return the node or instance that owns a check, or `None` if the check is unknown."""
         existing = self._check_to_change(node, check_id)
         return None if existing is None else existing.owner
 
-    def _old_and_new(self, node: Node, *, keep_identity: bool) -> tuple[NodeRow | None, Node]:
+    def _resolve_node(self, node: Node, *, keep_identity: bool) -> tuple[NodeRow | None, Node]:
         """Return the row that a node replaces, if any, and the node as it is to be stored.
 
-        See `register_node` for `keep_identity`.
+        A name that differs from a stored one only in case takes the stored spelling, unless the
+        node may be another agent. See `register_node` for `keep_identity`.
         """
         if (old := self._find_node(node.name)) is None:
             return None, node
@@ -557,9 +586,9 @@ class Services(ServiceTables):
             node = _with_identity_of(old.node, node)
         if old.node.name == node.name:
             return old, node
-        # The names differ in case. An agent needs a row with the spelling that gossip uses.
-        may_be_another_agent = bool(node.id) and (node.id != old.node.id or old.has_agent)
-        if may_be_another_agent:
+        has_different_id = node.id != old.node.id
+        may_be_another_agent = bool(node.id) and (has_different_id or old.has_agent)
+        if may_be_another_agent:  # it needs its own row, with the spelling that gossip uses
             return None, node
         return old, evolve_unchecked(node, name=old.node.name)
 
@@ -588,9 +617,10 @@ class Services(ServiceTables):
         return row
 
     def _require_free(self, node: str, check_id: str, owner: Owner | None) -> CheckState | None:
-        """Refuse a check ID that belongs to another owner. Return `owner`'s check, if it has one.
+        """Raise `Refused` if a check ID is already used on the node by anyone but `owner`.
 
-        `owner` is `None` for a service that is not stored yet.
+        Returns the check that `owner` has under this ID, or `None` if the ID is unused. Pass `None`
+        as the owner for a service that is not stored yet.
         """
         if (existing := self._check_to_change(node, check_id)) is None:
             return None
@@ -630,7 +660,7 @@ def tags_of(listings: Iterable[tuple[str, Iterable[str]]]) -> Tags:
 
 
 def readable(tags: Tags, reader: Caller) -> Tags:
-    """Return the services that a caller may read."""
+    """Filter tags by service name, keeping only the services that `reader` may read."""
     if reader.reads_all("service"):
         return tags
     return {name: tags[name] for name in tags if reader.may_read("service", name)}
@@ -645,11 +675,11 @@ def need_to_change(node: str, name: str | None, *, remove: bool = False) -> Need
         remove: true for a removal, for which write access to the node is also sufficient.
 
     """
-    on_node = Need("node", WRITE, node)
+    node_permission = Need("node", WRITE, node)
     if not name:
-        return on_node
+        return node_permission
     if remove:
-        return Need("service", WRITE, name, instead=on_node)
+        return Need("service", WRITE, name, instead=node_permission)
     return Need("service", WRITE, name)
 
 
@@ -674,11 +704,19 @@ def _check_taken(check_id: str, node: str, service: Service | None) -> Refused:
     return Refused(text, CHECK_TAKEN)
 
 
-def _check_removal(cas: int | None, old: object, subject: str, *names: str) -> None:
-    """Like `check_cas`, but even `cas=0` does not match a missing row."""
+def _check_cas_for_removal(cas: int | None, old: object, subject: str, *names: str) -> None:
+    """Raise `Refused` as `check_cas` does, except that even `cas=0` requires an existing row."""
     if cas is not None and old is None:
         raise Refused(f"{subject % names} does not exist, so it has no index", Refusal.CONFLICT)
     check_cas(cas, old, subject, *names)
+
+
+def _require_same_spelling(check_id: str, known_ids: Collection[str]) -> None:
+    """Raise `Refused` if a new check's ID differs from a known one only in case."""
+    if check_id in known_ids:
+        return
+    if check_id.lower() in map(str.lower, known_ids):
+        raise Refused(f"check {check_id!r} has another spelling", CHECK_TAKEN)
 
 
 def require_raft(service: Service) -> None:
@@ -706,11 +744,20 @@ def _is_alive(row: NodeRow) -> bool:
     return row.health is not None and row.health.status is not Status.CRITICAL
 
 
-def _is_reserved_against(row: NodeRow, node: Node) -> bool:
-    """Return whether a row belongs to a live agent whose ID differs from the node's."""
+def _is_name_reserved(row: NodeRow, node: Node) -> bool:
+    """Return whether `row` belongs to a live agent with an ID other than `node.id`."""
     has_another_id = bool(row.lower_id) and row.lower_id != node.id.lower()
     return _is_alive(row) and has_another_id
 
 
 def _node_check(node_row: NodeRow, check: OwnedCheck) -> NodeCheck:
     return NodeCheck(node_row.node, check.service, check.state)
+
+
+def _checks_of(owner: Owner, *, node_row: NodeRow, status: Status | None) -> list[NodeCheck]:
+    """Return the checks of a node or of an instance on it. With `status`, return only matches."""
+    return [
+        _node_check(node_row, OwnedCheck(owner, state))
+        for state in owner.states.values()
+        if status is None or state.status == status
+    ]

@@ -167,32 +167,38 @@ class ServiceTables:
         if (row := self.node_rows.get(name)) is not None:
             return row
         case_variants = self.node_rows.where("lower_name", name.lower())
-        return case_variants.get(_stored_name(name, case_variants))
+        stored_name = _preferred_spelling(name, case_variants)
+        return case_variants.get(stored_name)
 
     def _find_instance(self, node_row: NodeRow, id: str, *, exact: bool) -> InstanceRow | None:
         """Return an instance. Unless `exact`, fall back to one whose ID differs only in case."""
         row = self.instance_rows.get((node_row.node.name, id))
         if row is not None or exact:
             return row
-        key = node_row.node.name, id.lower()
-        with_capitals = self.instance_rows.where("lower_key", key).values()
-        if (in_lower_case := self.instance_rows.get(key)) is not None:
-            return in_lower_case
-        return next(iter(with_capitals), None)
+        # The index `lower_key` omits IDs that are in lower case already, so look in both places.
+        lower_key = (node_row.node.name, id.lower())
+        mixed_case_rows = self.instance_rows.where("lower_key", lower_key).values()
+        lower_case_row = self.instance_rows.get(lower_key)
+        if lower_case_row is not None:
+            return lower_case_row
+        return next(iter(mixed_case_rows), None)
 
     def _find_check(self, node_row: NodeRow, id: str, *, exact: bool) -> OwnedCheck | None:
-        """Return a check of a node or of its services; see `_find_instance` for `exact`."""
+        """Return a check of a node or of one of its services.
+
+        Unless `exact`, fall back to a check whose ID differs only in case.
+        """
         lower_id = id.lower()
         instances = self.instance_rows.where("check_keys", (node_row.node.name, lower_id)).values()
         owners: tuple[Owner, ...] = (node_row, *instances)
-        matches = {
+        case_variants = {
             state.id: OwnedCheck(owner, state)
             for owner in owners
             for state in owner.states.values()
             if state.id.lower() == lower_id
         }
-        stored_id = id if exact else _stored_name(id, matches)
-        return matches.get(stored_id)
+        stored_id = id if exact else _preferred_spelling(id, case_variants)
+        return case_variants.get(stored_id)
 
     def _rows_on(self, node: str) -> Collection[InstanceRow]:
         return self.instance_rows.where("node", node).values()
@@ -206,14 +212,14 @@ class ServiceTables:
         """Return the instances of a service. Unchanged instances come from the cache."""
         lower_name = name.lower()
         index = index_of(service_topic(name))
-        # A command bypasses the cache, because its writes may still be undone.
-        cache = {} if quorum.current_call().is_command else self._views
-        view = cache.get(lower_name)
+        if quorum.current_call().is_command:  # bypass the cache: its writes may be rolled back
+            return View(index, name, self._instances_of(lower_name, cached=()))
+        view = self._views.get(lower_name)
         if view is None or view.index != index:
             cached_instances = () if view is None else view.instances
             view = View(index, name, self._instances_of(lower_name, cached_instances))
             if view.instances:
-                cache[lower_name] = view
+                self._views[lower_name] = view
         if view.name != name:  # it was cached for a reader that spells the name differently
             return View(index, name, view.instances)
         return view
@@ -240,17 +246,26 @@ class ServiceTables:
         is_redefined = node is not old_node
         if not is_redefined and after == before:
             return
+        health = after.get(GOSSIP_CHECK)
         checks = tuple(after[check_id] for check_id in sorted(after) if check_id != GOSSIP_CHECK)
-        new = NodeRow(node, after.get(GOSSIP_CHECK), checks, now().index)
+        new = NodeRow(node, health, checks, now().index)
         self.node_rows.put(node.name, new)
         announce("node_changed", old, new)
+        topics = self._topics_affected_by(node, is_redefined=is_redefined)
+        note_change(*sorted(topics))
+        _record_check_changes(node.name, before, after, is_redefined=is_redefined)
+
+    def _topics_affected_by(self, node: Node, *, is_redefined: bool) -> set[str]:
+        """Return the topics that change with a node's row, including the topics of its services.
+
+        `is_redefined` means that the node itself has changed, and not just its checks.
+        """
         topics = {NODES, node_topic(node.name)}
         for row in self._rows_on(node.name):
             topics.add(service_topic(row.service.name))
             if is_redefined:  # a listed check includes its node
                 topics.update(STATUSES[state.status] for state in row.checks)
-        note_change(*sorted(topics))
-        _record_check_changes(node.name, before, after, is_redefined=is_redefined)
+        return topics
 
     def _put_instance(
         self, old: InstanceRow | None, node: str, service: Service, states: States
@@ -263,17 +278,14 @@ class ServiceTables:
         is_redefined = service is not old_service
         if not is_redefined and after == before:
             return
-        # The checks of the definition come first, in its order. The others follow, sorted by ID.
-        ordered_ids = dict.fromkeys((*service.named_checks(), *sorted(after)))
-        checks = tuple([after[check_id] for check_id in ordered_ids if check_id in after])
-        new = InstanceRow(node, service, checks, now().index)
+        new = InstanceRow(node, service, _ordered_checks(service, after), now().index)
         self.instance_rows.put((node, service.id), new)
         announce("instance_changed", old, new)
         topics = [service_topic(service.name), node_topic(node)]
         if is_redefined:
             topics.append(DEFINITIONS)
         note_change(*topics)
-        if old is not None and old.service.name != service.name:
+        if old is not None and old.service.name != service.name:  # it has left its former service
             self._record_instance_removal(old)
         _record_check_changes(node, before, after, is_redefined=is_redefined)
 
@@ -319,7 +331,7 @@ class ServiceTables:
             self._views.pop(row.lower_name, None)
 
 
-def _stored_name(requested_name: str, case_variants: Collection[str]) -> str:
+def _preferred_spelling(requested_name: str, case_variants: Collection[str]) -> str:
     """Choose among the stored spellings of a name: the exact one, lower case, or else the first.
 
     If there are none, return the requested name.
@@ -330,6 +342,12 @@ def _stored_name(requested_name: str, case_variants: Collection[str]) -> str:
     return min(case_variants, default=requested_name)
 
 
+def _ordered_checks(service: Service, states: States) -> tuple[CheckState, ...]:
+    """Return the checks that a service defines, in its order, and then the others sorted by ID."""
+    ordered_ids = dict.fromkeys([*service.named_checks(), *sorted(states)])  # without duplicates
+    return tuple([states[check_id] for check_id in ordered_ids if check_id in states])
+
+
 def _with_index(new: Indexed, old: Indexed | None) -> Indexed:
     """Return the value to store: `old` if nothing has changed, or else `new` with its indexes."""
     if old is not None and old == new:  # the comparison ignores the indexes
@@ -338,7 +356,10 @@ def _with_index(new: Indexed, old: Indexed | None) -> Indexed:
 
 
 def _with_indexes(states: States, before: States) -> States:
-    """Return checks with truncated texts and with indexes. An unchanged one is the old object."""
+    """Return the checks to store, with their strings truncated and their indexes set.
+
+    An unchanged check is the same object as in `before`, so callers can compare by identity.
+    """
     return {
         check_id: _with_index(state.clipped(), before.get(check_id))
         for check_id, state in states.items()
@@ -358,7 +379,9 @@ def _record_check_changes(
         new = after.get(check_id)
         is_changed = old is not new
         if is_changed or is_redefined:
-            note_change(*(STATUSES[state.status] for state in (old, new) if state is not None))
-        is_lost = new is None or new.status is Status.CRITICAL
-        if old is not None and is_changed and is_lost:
+            topics = [STATUSES[state.status] for state in (old, new) if state is not None]
+            note_change(*topics)
+        was_updated_or_removed = old is not None and is_changed
+        is_gone_or_critical = new is None or new.status is Status.CRITICAL
+        if was_updated_or_removed and is_gone_or_critical:
             announce("check_lost", node, check_id)

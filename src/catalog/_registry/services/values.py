@@ -156,7 +156,10 @@ class Service(quorum.Immutable):
         return self if checks == self.checks else evolve_unchecked(self, checks=checks)
 
     def visible_to(self, caller: Caller) -> Service | None:
-        """Filter as in `Caller.visible`. Seeing credentials requires permission to register."""
+        """Return the service as the caller may see it, or `None` if the caller may not read it.
+
+        The credentials in its checks are removed unless the caller may register the service.
+        """
         if not caller.may_read("service", self.name):
             return None
         may_register = caller.may(Need("service", WRITE, self.name))
@@ -184,8 +187,9 @@ class Node(quorum.Immutable):
     """The index of the last change of the node itself, without its checks."""
 
 
-def _default_name(self: CheckState) -> str:
-    return "Serf Health Status" if self.id == GOSSIP_CHECK else self.id
+def _default_name(state: CheckState) -> str:
+    """Return a check's default display name: its ID, or Consul's name for the gossip check."""
+    return "Serf Health Status" if state.id == GOSSIP_CHECK else state.id
 
 
 @frozen
@@ -214,7 +218,8 @@ class CheckState(quorum.Immutable):
         """
         default_name = f"Service {service!r} check" if service else id
         name = intern(check.name or default_name)  # many instances share the same name
-        return evolve_unchecked(  # copying any state is faster than validating a new one
+        # `ALIVE` is only a template: copying a state is faster than validating a new one.
+        return evolve_unchecked(
             ALIVE,
             id=id,
             status=check.status,
@@ -255,10 +260,12 @@ def node_maintenance_check(reason: str) -> CheckState:
 
 def _maintenance_check(check_id: str, noun: str, reason: str) -> CheckState:
     """Return a check with Consul's wording. `noun` is "Service" or "Node"."""
-    default = f"Maintenance mode is enabled for this {noun.lower()}, but no reason was provided."
+    default_reason = (
+        f"Maintenance mode is enabled for this {noun.lower()}, but no reason was provided."
+    )
     name = f"{noun} Maintenance Mode"
     return CheckState(
-        check_id, Status.CRITICAL, name=name, notes=reason or default, kind="maintenance"
+        check_id, Status.CRITICAL, name=name, notes=reason or default_reason, kind="maintenance"
     )
 
 
@@ -391,16 +398,18 @@ class View(quorum.Immutable):
         if caller.reads_all("node", "service"):
             return self
         caller.disclose()
+        visible = self._instances_visible_to(caller)
+        if len(visible) == len(self.instances):
+            return self
+        return evolve_unchecked(self, instances=visible)
+
+    def _instances_visible_to(self, caller: Caller) -> tuple[Instance, ...]:
         # Check the service before the nodes, so that `filtered` does not reveal whether it exists.
         if not caller.may_read("service", self.name):
-            shown: tuple[Instance, ...] = ()
-        elif caller.reads_all("node"):
-            return self
-        else:
-            shown = tuple([row for row in self.instances if caller.may_read("node", row.node.name)])
-        if len(shown) == len(self.instances):
-            return self
-        return evolve_unchecked(self, instances=shown)
+            return ()
+        if caller.reads_all("node"):
+            return self.instances
+        return tuple([row for row in self.instances if caller.may_read("node", row.node.name)])
 
 
 class ChangeKind(enum.Enum):

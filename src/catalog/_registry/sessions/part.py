@@ -62,13 +62,16 @@ class Sessions(quorum.lowlevel.Expiring):
         return reply(tuple(rows.values()), index_of(topic))
 
     def _permissions_to_create(self, session: SessionRecord) -> Need:
-        """Rules are matched against the node's stored name, however the caller spells it."""
+        """Require write access to the sessions of the node, under its stored spelling."""
         node = registry().services._stored_node_name(session.node)  # noqa: SLF001 - hidden from clients
         return Need("session", WRITE, node)
 
     def _permissions_to_change(self, session: str) -> Need:
+        """Require write access to the sessions of this session's node."""
         row = self.rows.get(session)
-        return ANY_WRITE if row is None else Need("session", WRITE, row.node)
+        if row is None:
+            return ANY_WRITE  # there is no such session, but the command still takes a log entry
+        return Need("session", WRITE, row.node)
 
     @needs(_permissions_to_create)
     @quorum.command
@@ -83,16 +86,7 @@ class Sessions(quorum.lowlevel.Expiring):
         services: Services = registry().services
         node = services.read_node(session.node).node.name
         for check_id in session.checks:
-            state = services.read_check(node, check_id).state
-            # `read_check` ignores case, but a failing check finds its sessions by its exact ID.
-            if state.id != check_id:
-                raise unknown_check(check_id, node)
-            if state.status is Status.CRITICAL:
-                raise Refused(
-                    f"check {check_id!r} on node {node!r} is in critical state: wait until it "
-                    f"passes, or create the session without it",
-                    CHECK_CRITICAL,
-                )
+            _require_usable_check(services, node, check_id)
         return self._add(evolve_unchecked(session, node=node))
 
     @needs(Need("session", WRITE, NO_AGENT))
@@ -166,6 +160,20 @@ def require_session(session: str) -> None:
         raise Refused(
             f"invalid session {session!r}: it does not exist, or has ended; create another one",
             UNKNOWN_SESSION,
+        )
+
+
+def _require_usable_check(services: Services, node: str, check_id: str) -> None:
+    """Raise `Refused` unless the node has a check with exactly this ID that is not critical."""
+    state = services.read_check(node, check_id).state
+    # `read_check` ignores case, but a failing check finds its sessions by its exact ID.
+    if state.id != check_id:
+        raise unknown_check(check_id, node)
+    if state.status is Status.CRITICAL:
+        raise Refused(
+            f"check {check_id!r} on node {node!r} is in critical state: wait until it passes, or "
+            f"create the session without it",
+            CHECK_CRITICAL,
         )
 
 
