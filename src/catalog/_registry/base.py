@@ -39,7 +39,7 @@ class BaseRegistry(quorum.Guarded):
 
     def _allows(self, call: quorum.Call) -> bool:
         """Return true if the call is valid and its caller may make it; otherwise raise `Denied`."""
-        owner = reduce(getattr, call.path, self)
+        owner = reduce(getattr, call.path, self)  # the part or table that has the method
         if call.is_command and isinstance(owner, Table):
             raise Denied("only the commands of a registry may write to its tables")
         try:
@@ -57,6 +57,7 @@ class BaseRegistry(quorum.Guarded):
         return self.tokens._may_manage(caller)  # noqa: SLF001 - hidden from clients
 
     def _allows_operator(self, caller: str, host: str) -> bool:
+        """Return true if the caller may act as an operator; otherwise raise `Denied`."""
         self.tokens._check_operator(caller, host)  # noqa: SLF001 - hidden from clients
         return True
 

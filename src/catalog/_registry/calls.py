@@ -107,7 +107,8 @@ def lowest_index() -> int:
 
 def reply(value: T, index: int) -> Reply[T]:
     """Return the result of a query, without the parts that its caller may not read."""
-    return Reply(value, max(index, lowest_index())).visible_to(caller())
+    unfiltered = Reply(value, max(index, lowest_index()))
+    return unfiltered.visible_to(caller())
 
 
 def announce(event: str, *details: object) -> None:
@@ -126,18 +127,19 @@ def announce(event: str, *details: object) -> None:
     if depth >= REACTION_DEPTH_MAX:
         raise RuntimeError(f"reactions have caused each other {depth} times, last `_on_{event}`")
     parts = _reacting_parts(call.root, without=call.new_fields)
-    method = f"_on_{event}"
+    method_name = f"_on_{event}"
     token = _DEPTH.set(depth + 1)
     try:
         for part in parts:
-            if (react := getattr(part, method, None)) is not None:
-                react(*details)
+            reaction = getattr(part, method_name, None)
+            if reaction is not None:
+                reaction(*details)
     finally:
         _DEPTH.reset(token)
 
 
 def _reacting_parts(root: Any, *, without: Container[str] = ()) -> list[Any]:
-    """Return the parts of a registry that `without` does not name, followed by the registry."""
+    """Return a registry's parts, except those named in `without`, and then the registry itself."""
     names = (field.name for field in attrs.fields(type(root)))
     parts = [getattr(root, name) for name in names if name not in without]
     return [*parts, root]
@@ -149,8 +151,8 @@ def check_reactions(root: Any) -> None:
         for name, method in inspect.getmembers(type(part)):
             if name.startswith("_on_") and _is_async_or_generator(method):
                 raise ConfigError(
-                    f"{type(part).__name__}.{name} would never run: a reaction is a part of a "
-                    f"command, so write it without `async` and `yield`"
+                    f"{type(part).__name__}.{name} would never run: a reaction runs within a "
+                    f"command, so it must not use `async` or `yield`"
                 )
 
 

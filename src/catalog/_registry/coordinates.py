@@ -61,9 +61,9 @@ class Coordinate:
             return 0.0
         if self.segment != other.segment or len(self.vector) != len(other.vector):
             return inf
-        raw = dist(self.vector, other.vector) + self.height + other.height
-        adjusted = raw + self.adjustment + other.adjustment
-        return adjusted if adjusted > 0 else raw  # the adjustments may be negative
+        unadjusted = dist(self.vector, other.vector) + self.height + other.height
+        adjusted = unadjusted + self.adjustment + other.adjustment
+        return adjusted if adjusted > 0 else unadjusted  # the adjustments may be negative
 
     def visible_to(self, caller: Caller) -> Coordinate | None:
         """See `Caller.visible`."""
@@ -77,7 +77,10 @@ class Coordinates:
     rows: Table[str, Coordinate] = Factory(Table)
 
     def _permissions_to_find(self, node: str) -> list[Need]:
-        """Require read access to a named node. Filtering would suggest it has no coordinate."""
+        """Require read access if the query names a node. A list of all nodes is filtered instead.
+
+        Filtering a single node's result would wrongly suggest that the node has no coordinate.
+        """
         if not node:
             return []
         return [Need("node", READ, _stored_node_name(node))]
@@ -133,17 +136,19 @@ def nearest_first(found: Iterable[OnNode], near: str) -> tuple[OnNode, ...]:
     they should not advance a result's index. The order is unchanged if `near` is empty or has no
     coordinate.
     """
-    if not near:
+    origin = _coordinate_of(near) if near else None
+    if origin is None:
         return tuple(found)
-    part: Coordinates | None = getattr(registry(), "coordinates", None)
-    if part is None:
-        return tuple(found)
-    here = part.rows.get(near)
-    if here is None:
-        return tuple(found)
+    coordinates: Table[str, Coordinate] = registry().coordinates.rows
 
     def distance(row: OnNode) -> float:
-        there = part.rows.get(row.node.name)
-        return inf if there is None else here.distance(there)
+        coordinate = coordinates.get(row.node.name)
+        return inf if coordinate is None else origin.distance(coordinate)
 
     return tuple(sorted(found, key=distance))
+
+
+def _coordinate_of(node: str) -> Coordinate | None:
+    """Return a node's coordinate; `None` if it has none, or the registry stores no coordinates."""
+    part: Coordinates | None = getattr(registry(), "coordinates", None)
+    return None if part is None else part.rows.get(node)

@@ -10,6 +10,7 @@ it stays the same.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Final
 
 from attrs import define
 
@@ -20,6 +21,9 @@ from catalog._registry.services.part import Services
 from catalog._registry.services.values import CheckState, Instance, NodeCheck, NodeView
 from catalog._registry.steps import RegisterCheck, RegisterService, Step, Value
 from catalog.errors import Refused
+
+_MUST_NOT_EXIST: Final = 0
+"""The `cas` that only a missing row matches; see `check_cas`."""
 
 
 @define
@@ -47,26 +51,27 @@ class RegistrationSteps:
         return is_same_service and step.cas is None and not is_repeated
 
     def write(self, *, only_new: bool) -> bool:
-        """Run all steps at once. Return False, with nothing changed, if they must run singly.
+        """Run all steps at once. Return false, and change nothing, if they must run separately.
 
         With `only_new`, this succeeds only if the steps create the instance and all of its checks,
         as `values` assumes.
         """
         services = registry().services
-        first = self.first
         if type(services) is not Services:  # a subclass may override the commands of the steps
             return False
-        cas = first.cas
-        if only_new:
-            expects_existing_instance = bool(first.cas)
-            if expects_existing_instance or first.service.checks:
-                return False
-            cas = 0  # the instance must not exist
+        if only_new and not self._can_create_everything():
+            return False
+        cas = _MUST_NOT_EXIST if only_new else self.first.cas
         try:
             self._write(services, cas)
         except Refused:
             return False
         return True
+
+    def _can_create_everything(self) -> bool:
+        """Return whether the instance may be new, and all of its checks come from the steps."""
+        expects_existing_instance = self.first.cas not in (None, _MUST_NOT_EXIST)
+        return not expects_existing_instance and not self.first.service.checks
 
     @quorum.command
     def _write(self, services: Services, cas: int | None) -> None:
@@ -79,19 +84,27 @@ class RegistrationSteps:
     def values(self, view: NodeView, index: int) -> Iterator[Value]:
         """Yield the value of each step, given that they created the instance at this index."""
         service = evolve_unchecked(self.first.service, create_index=index, modify_index=index)
-        yield Instance(view.node, service, view.health, (), index, index, view.checks)
+        yield Instance(
+            node=view.node,
+            service=service,
+            node_health=view.health,
+            checks=(),  # the later steps add them
+            create_index=index,
+            modify_index=index,
+            node_checks=view.checks,
+        )
         for check in self.checks:
             state = evolve_unchecked(check.clipped(), create_index=index, modify_index=index)
             yield NodeCheck(view.node, service, state)
 
 
 def grouped(steps: Sequence[Step]) -> list[Step | RegistrationSteps]:
-    """Return the steps of a transaction, with those of each registration combined."""
+    """Combine each `RegisterService` with the steps directly after it that add its checks."""
     groups: list[Step | RegistrationSteps] = []
     registration: RegistrationSteps | None = None
     for step in steps:
         if type(step) is RegisterService:
-            registration = RegistrationSteps(step, [])
+            registration = RegistrationSteps(first=step, rest=[])
             groups.append(registration)
         elif type(step) is RegisterCheck and registration and registration.includes(step):
             registration.rest.append(step)

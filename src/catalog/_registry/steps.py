@@ -60,10 +60,11 @@ class _Step:
 
     def _call(self) -> tuple[Callable[..., Any], object, dict[str, Any]]:
         """Return the method that `CALLS` names, the part that has it, and its arguments."""
-        path, name = self.CALLS.split(".")
-        part = getattr(registry(), path)
+        part_name, method_name = self.CALLS.split(".")
+        part = getattr(registry(), part_name)
         arguments = {field.name: getattr(self, field.name) for field in attrs.fields(type(self))}
-        return getattr(type(part), name), part, arguments
+        method = getattr(type(part), method_name)
+        return method, part, arguments
 
 
 @frozen
@@ -168,7 +169,10 @@ class ReadKey(_KeyRead):
     """If false, a missing key does not abort the transaction."""
 
     def needs(self, _earlier: Sequence[_Step]) -> list[Need]:
-        """Require read access only where a hidden key could be mistaken for a missing one."""
+        """Require read access to an optional key, which would otherwise look missing if hidden.
+
+        A required key needs no permission, because the result is filtered for the caller.
+        """
         return [] if self.required else [Need("key", READ, self.key)]
 
     def run(self) -> tuple[Value, ...]:
@@ -311,15 +315,20 @@ class RegisterCheck(_CatalogWrite):
     service_id: str = field(default="", validator=check_optional_name)
 
     def needs(self, earlier: Sequence[_Step]) -> list[Need]:
-        """Let the step that registers a new service authorize its new checks too."""
-        wanted = super().needs(earlier)
+        """Return the permissions for this step.
+
+        Permissions are computed before the transaction runs. If an earlier step creates the check's
+        service, the service does not exist yet, so its name is taken from that step.
+        """
+        required = super().needs(earlier)
         # The command needs only the node's permission if neither the service nor the check exists.
-        needs_only_node = [need.resource for need in wanted] == ["node"]
-        if needs_only_node:
-            for step in reversed(earlier):
-                if isinstance(step, RegisterService) and self._belongs_to(step):
-                    return [need_to_change(self.node, step.service.name)]
-        return wanted
+        needs_only_node = [need.resource for need in required] == ["node"]
+        if not needs_only_node:
+            return required
+        for step in reversed(earlier):
+            if isinstance(step, RegisterService) and self._belongs_to(step):
+                return [need_to_change(self.node, step.service.name)]
+        return required
 
     def _belongs_to(self, step: RegisterService) -> bool:
         """Return whether this check is for the instance that `step` registers."""

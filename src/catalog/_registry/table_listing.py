@@ -23,6 +23,8 @@ from quorum.batteries import Table
 
 UNKNOWN_TABLE: Final = "unknown table"
 """The registry has no table with this name."""
+_KEY_FIELD: Final = "key"
+"""In a filter, this field name stands for the row's key."""
 
 
 @frozen
@@ -74,14 +76,15 @@ class TableListing:
 
         """
         table, rows = _require_readable(name)
-        if field and field not in ("key", *_fields_of(table.row_type)):
+        if field and not _has_field(table, field):
             raise ValueError(f"table {name!r} has no field {field!r}")
         form = quorum.Form(table.row_type)
-        return {
-            str(key): cbor2.dumps(form.plain(row))
-            for key, row in rows.items()
-            if not field or _matches(_field_value(key, row, field), value)
-        }
+        encoded_rows = {}
+        for key, row in rows.items():
+            is_selected = not field or _matches(_field_value(key, row, field), value)
+            if is_selected:
+                encoded_rows[str(key)] = cbor2.dumps(form.plain(row))
+        return encoded_rows
 
 
 def _tables_of(part: object, prefix: str = "") -> Iterator[_TableInfo]:
@@ -96,19 +99,25 @@ def _tables_of(part: object, prefix: str = "") -> Iterator[_TableInfo]:
     for name in _fields_of(kind):
         value = getattr(part, name)
         if isinstance(value, Table | KeptTable):
-            type_arguments = get_args(get_type_hints(kind)[name])
-            row_type = type_arguments[-1] if type_arguments else Any
-            yield _TableInfo(prefix + name, kind, row_type, value)
+            yield _TableInfo(prefix + name, kind, _row_type(kind, name), value)
         else:
             yield from _tables_of(value, f"{prefix}{name}.")
+
+
+def _row_type(owner: type, field: str) -> Any:
+    """Return the row type in the annotation of a table field, or `Any` if it names none."""
+    annotation = get_type_hints(owner)[field]
+    type_arguments = get_args(annotation)
+    return type_arguments[-1] if type_arguments else Any
 
 
 def _require_readable(name: str) -> tuple[_TableInfo, dict[Any, Any]]:
     """Return a table with its visible rows. Refuse a hidden table exactly like a missing one."""
     table = next((table for table in _tables_of(registry()) if table.name == name), None)
-    if table is not None and (rows := _visible_rows(table)) is not None:
-        return table, rows
-    raise Refused(f"the servers have no table {name!r} that you may read", UNKNOWN_TABLE)
+    rows = None if table is None else _visible_rows(table)
+    if table is None or rows is None:
+        raise Refused(f"the servers have no table {name!r} that you may read", UNKNOWN_TABLE)
+    return table, rows
 
 
 def _visible_rows(table_info: _TableInfo) -> dict[Any, Any] | None:
@@ -117,15 +126,22 @@ def _visible_rows(table_info: _TableInfo) -> dict[Any, Any] | None:
     rows = table_info.table.scan()
     if reader.may(MANAGE):
         return rows
-    views = {key: reader.visible(row) for key, row in rows.items() if hasattr(row, "visible_to")}
-    visible = {key: row for key, row in views.items() if row is not None}
-    if not visible:
+    visible_rows = {}
+    for key, row in rows.items():
+        filtered_row = reader.visible(row) if hasattr(row, "visible_to") else None
+        if filtered_row is not None:
+            visible_rows[key] = filtered_row
+    if not visible_rows:  # a table without visible rows is hidden altogether
         return None
-    return visible
+    return visible_rows
+
+
+def _has_field(table: _TableInfo, field: str) -> bool:
+    return field == _KEY_FIELD or field in _fields_of(table.row_type)
 
 
 def _field_value(key: object, row: object, field: str) -> object:
-    return key if field == "key" else getattr(row, field)
+    return key if field == _KEY_FIELD else getattr(row, field)
 
 
 def _fields_of(kind: Any) -> tuple[str, ...]:

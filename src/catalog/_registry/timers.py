@@ -73,7 +73,8 @@ class Timers:
 
     def earliest(self) -> float | None:
         """Return the time for the next call of `take_due`; see `Expiring.next_expiry`."""
-        return next((due for due, _ in self.by_time.scan(limit=1)), None)
+        first_entry = self.by_time.scan(limit=1)
+        return next((due for due, _name in first_entry), None)
 
     def take_due(self) -> list[str]:
         """Remove the deadlines that have passed, and return their names.
@@ -81,7 +82,8 @@ class Timers:
         A lease whose first half has passed is not returned, but begins its second half.
         """
         names = []
-        first_future_key = (nextafter(now().time, inf), "")
+        just_after_now = nextafter(now().time, inf)
+        first_future_key = (just_after_now, "")  # the empty string sorts before every name
         for name in self.by_time.scan(stop=first_future_key).values():
             timer = self.by_name[name]
             if timer.is_first_half:
