@@ -58,7 +58,7 @@ class Route:
         self.watches: InterruptibleWaits = InterruptibleWaits()
         """The watches, which are interrupted when `handle` returns a different handle."""
         self.parts: BoundedDict[Hashable, Any] = BoundedDict(PARTS_MAX)
-        """The results of `Servers.part_with`."""
+        """The results of `Servers.handle_for`."""
 
     @property
     def is_closed(self) -> bool:

@@ -167,10 +167,10 @@ class Servers:
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> Reply[T]:
-        """Run a query as a possibly blocking or cached read. Its arguments must be hashable.
+        """Run a query. It blocks if `options.after` is set, and is cached if `options.max_age` is.
 
-        Such reads share one cached reply, so each caller gets a deep copy. For an immutable reply
-        that costs nothing, because `deepcopy` returns the same object. Only a subscriber
+        Blocking and cached reads need hashable arguments, because they share one cached reply. Each
+        caller gets a deep copy of it, which costs nothing for an immutable reply. Only a subscriber
         (`Following`) gets the shared reply itself.
         """
         fetch = partial(self._query_once, options, query, args, kwargs)
@@ -283,7 +283,7 @@ class Servers:
         may_retry_timeout = kind is _CallKind.READ
         while True:
             handle = await route.handle(stale=is_stale)
-            part = self.part_with(method, handle, route)
+            part = self.handle_for(method, handle, route)
             try:
                 make_call = getattr(part, kind)
                 return await make_call(method, *args, **kwargs)
@@ -337,20 +337,20 @@ class Servers:
             return False
         return True
 
-    def part_with(self, method: Callable[..., Any], whole: Handle, route: Route) -> Any:
-        """Return a handle with this token for the part of the registry that defines `method`.
+    def handle_for(self, method: Callable[..., Any], root: Handle, route: Route) -> Any:
+        """Return a handle for the part of the registry that defines `method`, with `self.token`.
 
-        `whole` is the handle of the whole registry. The route caches the result.
+        `root` is the handle of the whole registry. The route caches the result.
         """
-        key = method, whole, self.token
+        key = method, root, self.token
         part = route.parts.get(key)
         if part is None:
-            part = self._find_part(method, whole)
+            part = self._find_part(method, root)
             route.parts.put(key, part)
         return part
 
     def _find_part(self, method: Callable[..., Any], root: Handle) -> Any:
-        """Like `part_with`, but uncached. Raise `ProtocolError` if the registry lacks `method`."""
+        """Like `handle_for`, but uncached. Raise `ProtocolError` if the registry lacks `method`."""
         if self.token is not None:
             root = root.with_token(self.token)
         select_part = _parts_of(self.registry_type).get(method)
@@ -441,7 +441,7 @@ class Results(AsyncIterator[T], Generic[T]):
         is_replica = handle is not route.client
         if is_replica:  # let it catch up, so that no result is older than an earlier one
             await handle.read(nothing)
-        part = self._servers.part_with(self._query, handle, route)
+        part = self._servers.handle_for(self._query, handle, route)
         self._watch = part.watch(self._query, *self._args, **self._kwargs)
         self._handle = handle
         self._may_repeat = True

@@ -96,9 +96,10 @@ class ResultCodec:
 
 
 def identify_call(query: Callable[..., object], args: Any, kwargs: Any) -> tuple[object, ...]:
-    """Return a key for a call of `query`: its name, and each argument in encoded form.
+    """Return a key for a call of `query`: its name, and the caller's arguments in encoded form.
 
-    The key is the same in every process, and for positional, keyword and default arguments.
+    The key is the same in every process. It does not depend on whether an argument is passed by
+    position or by keyword, or is left at its default.
     """
     hints = get_type_hints(query)
     call = signature(query).bind(None, *args, **kwargs)  # `None` takes the place of `self`

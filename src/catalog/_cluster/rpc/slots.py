@@ -27,8 +27,8 @@ class Slots:
     async def occupy(self, *, for_program: bool) -> AsyncIterator[None]:
         """Hold a slot during the block, or raise `Overloaded`.
 
-        If no slot is free, an agent evicts the newest holder that is `for_program`. That holder's
-        block is cancelled, and ends without an error.
+        `for_program` is true for a program, and false for an agent. If no slot is free, an agent
+        evicts the program that connected last, whose block is cancelled and ends without an error.
         """
         is_full = self._free.value == 0
         if is_full:
