@@ -29,7 +29,7 @@ class BlockClaim(Protocol):
     is_connected: bool
     """False from the loss of the agent or the servers until they have the claim again."""
     is_revoked: bool
-    """True once the registry has said that it was deregistered. Only `define` undoes that."""
+    """True once the claim must not be repeated, as after a deregistration. `define` resets it."""
 
     async def define(self, definition: DesiredService) -> int:
         """Write a new definition, which also undoes a deregistration. Return the log index."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from itertools import cycle
 from uuid import uuid4
 
@@ -341,6 +341,24 @@ async def test_a_heartbeat_that_waits_for_its_fold_does_not_undo_a_newer_status(
             nursery.start_soon(client.heartbeat, "web")
             await trio.sleep(0.01)
             await client.heartbeat("web", Status.CRITICAL)
+        assert [] == await healthy(cluster.nodes["s1"])
+
+
+async def test_a_heartbeat_that_waits_for_its_fold_does_not_undo_the_exit_of_its_block(
+    autojump_clock,
+):
+    """The task or the thread that sends the heartbeats may be stopped only after the block."""
+
+    async def heartbeat():
+        with suppress(NotRegistered):
+            await client.heartbeat("web")
+
+    async with open_site() as (cluster, programs), programs.connect() as client:
+        async with trio.open_nursery() as nursery, client.registered(CHECKED):
+            await client.heartbeat("web")
+            await trio.sleep(0.3)  # the next fold is not due yet
+            nursery.start_soon(heartbeat)
+            await trio.sleep(0.01)
         assert [] == await healthy(cluster.nodes["s1"])
 
 
