@@ -42,6 +42,8 @@ PENDING_RENEWALS_MAX: Final = 100_000
 these, because a renewal stays in its fold if its caller gives up."""
 HEALTH_CHECK_SECONDS: Final = 0.25
 """The pause between two checks whether a write in progress can still succeed at this server."""
+FORWARD_SECONDS: Final = 2.0
+"""How long a server that is behind waits for the other servers to write for it."""
 
 
 @define
@@ -255,16 +257,20 @@ class Relay:
     async def _while_usable(self) -> AsyncIterator[None]:
         """Fail a write before its timeout if this server falls behind, so the program can move on.
 
-        If this server is already behind, `HomeRoute` sends the write to another server. Such a
-        write is aborted only if this server has no leader. Slowness alone never aborts a write.
+        If this server is already behind, `HomeRoute` sends the write to another server. That
+        write gets `FORWARD_SECONDS`, because this server may hear the others without reaching them.
+        Slowness alone never aborts a write at a server that is current.
         """
 
         async def watch(server: RunningServer, *, was_behind: bool) -> None:
+            forward_deadline = trio.current_time() + FORWARD_SECONDS
             while True:
                 await trio.sleep(HEALTH_CHECK_SECONDS)
                 _require_leader(server)
                 if server.is_behind and not was_behind:
                     raise Indeterminate("the server has fallen behind during the write")
+                if server.is_behind and trio.current_time() >= forward_deadline:
+                    raise NoLeader(server.problem())
 
         if (server := self._server()) is None:
             raise NoLeader("this server does not take part in Raft yet")

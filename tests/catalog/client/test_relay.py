@@ -623,6 +623,17 @@ async def test_providers_and_rows_leave_a_failed_server_in_time(
         assert not {"heartbeat", "register", "renew", "offer"} & dict(commands).keys()
 
 
+async def test_a_provider_leaves_a_server_that_hears_its_leader_but_cannot_reach_it(autojump_clock):
+    async with open_site() as (cluster, programs):
+        await programs.provide(CHECKED)
+        await trio.sleep(TTL)
+        name = server_of(programs)
+        async with unchanged(another(cluster, name)):
+            cluster.partition(name, one_way=True)
+            cluster._network._cuts.remove((name, "programs"))
+            await trio.sleep(3 * TTL)
+
+
 async def test_an_exclusive_row_with_a_short_ttl_outlasts_an_isolated_follower(autojump_clock):
     async with open_site(Workers) as (cluster, programs), AsyncExitStack() as stack:
         rows = []
