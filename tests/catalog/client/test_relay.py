@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from itertools import cycle
 from uuid import uuid4
 
@@ -344,6 +344,24 @@ async def test_a_heartbeat_that_waits_for_its_fold_does_not_undo_a_newer_status(
         assert [] == await healthy(cluster.nodes["s1"])
 
 
+async def test_a_heartbeat_that_waits_for_its_fold_does_not_undo_the_exit_of_its_block(
+    autojump_clock,
+):
+    """The task or the thread that sends the heartbeats may be stopped only after the block."""
+
+    async def heartbeat():
+        with suppress(NotRegistered):
+            await client.heartbeat("web")
+
+    async with open_site() as (cluster, programs), programs.connect() as client:
+        async with trio.open_nursery() as nursery, client.registered(CHECKED):
+            await client.heartbeat("web")
+            await trio.sleep(0.3)  # the next fold is not due yet
+            nursery.start_soon(heartbeat)
+            await trio.sleep(0.01)
+        assert [] == await healthy(cluster.nodes["s1"])
+
+
 async def test_a_service_expires_although_its_program_renews_another(autojump_clock):
     async with (
         open_site() as (_, programs),
@@ -603,6 +621,17 @@ async def test_providers_and_rows_leave_a_failed_server_in_time(
             await trio.sleep(3 * TTL)
         assert 6 == len(await another(cluster, name).read(Workers.names))
         assert not {"heartbeat", "register", "renew", "offer"} & dict(commands).keys()
+
+
+async def test_a_provider_leaves_a_server_that_hears_its_leader_but_cannot_reach_it(autojump_clock):
+    async with open_site() as (cluster, programs):
+        await programs.provide(CHECKED)
+        await trio.sleep(TTL)
+        name = server_of(programs)
+        async with unchanged(another(cluster, name)):
+            cluster.partition(name, one_way=True)
+            cluster._network._cuts.remove((name, "programs"))
+            await trio.sleep(3 * TTL)
 
 
 async def test_an_exclusive_row_with_a_short_ttl_outlasts_an_isolated_follower(autojump_clock):
