@@ -204,7 +204,7 @@ async def test_servers_with_different_bootstrap_expect_do_not_bootstrap(agents, 
 async def test_other_clusters_are_refused(agents):
     """The cluster name is checked when an agent joins and when a client connects."""
     first = await agents.start("s1", server=True, bootstrap_expect=1)
-    with pytest.raises(StartError, match="check that its cluster is 'other'"):
+    with pytest.raises(StartError, match="Check that its cluster is 'other'"):
         async with agents.open("c1", cluster="other", join=[first.address]):
             pass
     with pytest.raises(NoServers, match="belongs to cluster 'default'"):
