@@ -34,6 +34,7 @@ from catalog._client import saved_lists
 from catalog.lowlevel import Registrar
 from quorumkit._tls.secret import new_secret
 from tests.catalog.conftest import TEST_TIMEOUT, Agents
+from tests.quorum.disk_cluster import until
 
 SECRET = new_secret()
 WEB = Service("web", address="10.0.0.1", port=81)
@@ -414,7 +415,9 @@ async def test_a_disk_that_takes_no_writes_costs_one_warning(site, monkeypatch, 
             await server.register(Service("web", port=port))
             assert port == (await anext(web)).instance.service.port
 
-    assert (1, []) == (len(failures(caplog)), site.files())
+    # A thread that was about to write when the client closed may still be in its own attempt.
+    await until(lambda: not site.files())
+    assert 1 == len(failures(caplog))
 
 
 async def test_clients_share_a_directory(site, loads, monkeypatch, caplog):
