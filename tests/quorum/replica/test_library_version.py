@@ -12,7 +12,6 @@ import trio
 from attrs import Factory, define
 from prometheus_client import CollectorRegistry
 
-import quorum
 from quorum import NOW, Moment, command, migration
 from quorum.backup import Backup, restore
 from quorum.batteries import Table
@@ -224,7 +223,8 @@ def test_check_machine_uses_the_newest_version():
 
 def test_each_versioned_behaviour_is_listed_in_one_file_and_used():
     """The library uses no `@migration`, whose counter belongs to the application."""
-    root, listing = Path(quorum.__file__).parents[2], Path(_behaviours.__file__)
+    root = Path(__file__).parents[3]  # the package itself may be installed from a wheel
+    listing = root / "src/quorumkit/_behaviours.py"
     files = [*root.glob("src/**/*.py"), *root.glob("apps/*/src/**/*.py")]
     code = "\n".join(file.read_text(encoding="utf-8") for file in files if file != listing)
     names = [name for name, value in vars(_behaviours).items() if isinstance(value, Behaviour)]
